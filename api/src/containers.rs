@@ -18,8 +18,20 @@ pub const USER: &str = "skein.dev/user";
 pub const STOPPED: &str = "skein.dev/stopped";
 /// The number of the run that somebody has started; earlier ones are over.
 pub const RUN: &str = "skein.dev/run";
+/// The seconds that the run before has to end, where whoever restarts it says so.
+pub const GRACE: &str = "skein.dev/grace";
+/// How often it is started again after it has failed.
+pub const RETRIES: &str = "skein.dev/retries";
+/// Its name, or that of a volume, where an object cannot be called so.
+pub const NAME: &str = "skein.dev/name";
+/// Its host name, where a pod cannot have it.
+pub const HOSTNAME: &str = "skein.dev/hostname";
+/// Those of its volumes, between commas, that begin with what the image has in their place.
+pub const FILLED: &str = "skein.dev/filled";
+/// The claim is a volume as docker knows them, and no workload's.
+pub const VOLUME: &str = "skein.dev/volume";
 
-fn said<'a>(pod: &'a Object, name: &str) -> Option<&'a str> {
+pub fn said<'a>(pod: &'a Object, name: &str) -> Option<&'a str> {
     pod.0["metadata"]["annotations"][name].as_str()
 }
 
@@ -39,4 +51,16 @@ pub fn run(pod: &Object) -> u32 {
 
 pub fn user(pod: &Object) -> Option<&str> {
     said(pod, USER)
+}
+
+/// The seconds that a run has to end before the next one.
+pub fn grace(pod: &Object) -> i64 {
+    let asked = said(pod, GRACE).and_then(|seconds| seconds.parse().ok());
+    asked.unwrap_or_else(|| pod.int("/spec/terminationGracePeriodSeconds"))
+}
+
+/// Whether this run is the last try since somebody has started it.
+pub fn is_last_try(pod: &Object, attempt: u32) -> bool {
+    let retries = said(pod, RETRIES).and_then(|count| count.parse::<u32>().ok());
+    retries.is_some_and(|retries| attempt >= run(pod).saturating_add(retries))
 }

@@ -7,6 +7,7 @@
 //! an entry's long name or attributes claim to be: they are bounded.
 
 mod below;
+pub(crate) mod fill;
 mod make;
 mod meta;
 mod pax;

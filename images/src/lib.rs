@@ -18,6 +18,7 @@ mod store;
 pub use config::ImageConfig;
 pub use digest::{Digest, InvalidDigest};
 pub use inroot::{make_dirs_in_root, open_in_root, read_in_root, real_directory};
+pub use layer::fill::fill_volume;
 pub use manifest::{Manifest, ManifestError};
 pub use store::{
     ArchiveError, Collected, ImageStore, Ingest, Loaded, PutError, Saved, Saving, StoreError, UnpackError,

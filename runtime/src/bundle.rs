@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 pub use user::UserError;
 
-pub(crate) use process::{exec_process, working_dir};
+pub(crate) use process::{exec_as, exec_process, working_dir};
 
 use crate::spec::{ContainerSpec, Resources};
 use images::ImageConfig;

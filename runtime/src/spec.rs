@@ -126,6 +126,8 @@ pub struct ContainerSpec {
     pub keeps_files: bool,
     /// Its output is not read before somebody attaches.
     pub awaits_viewer: bool,
+    /// Targets of mounts that get what the image has there, if they are empty.
+    pub filled: Vec<String>,
 }
 
 impl ContainerSpec {
@@ -152,6 +154,7 @@ impl ContainerSpec {
             tty: false,
             keeps_files: false,
             awaits_viewer: false,
+            filled: Vec::new(),
         }
     }
 }
@@ -259,6 +262,8 @@ pub struct ExecSpec {
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
     pub cwd: Option<String>,
+    /// `USER[:GROUP]`, in place of the container's.
+    pub user: Option<String>,
     pub stdin: bool,
     /// A terminal instead of pipes.
     pub tty: bool,

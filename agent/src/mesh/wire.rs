@@ -97,6 +97,15 @@ pub enum SessionWish {
     Exec { args: Vec<String>, stdin: bool, tty: bool },
     /// Its first process, as far as that has standard input and a terminal.
     Attach { stdin: bool },
+    /// A further process, with more variables, or another directory or user than the container's.
+    ExecWith {
+        args: Vec<String>,
+        stdin: bool,
+        tty: bool,
+        env: Vec<(String, String)>,
+        cwd: Option<String>,
+        user: Option<String>,
+    },
 }
 
 /// What a voter found of a node.

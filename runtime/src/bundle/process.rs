@@ -3,10 +3,12 @@
 //! Decides by Docker's and Kubernetes' rules: `command` replaces entrypoint and arguments, `args` the
 //! arguments only; the pod's environment wins over the image's.
 
+use std::os::fd::OwnedFd;
+
 use serde_json::{Value, json};
 
 use super::{BundleError, BundleInput, capabilities, user};
-use crate::spec::{ContainerSpec, ExecSpec};
+use crate::spec::{ContainerSpec, ExecSpec, Security};
 use images::ImageConfig;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -61,6 +63,17 @@ pub(crate) fn exec_process(container: &Value, exec: &ExecSpec) -> Result<Value, 
         process["cwd"] = json!(cwd);
     }
     Ok(process)
+}
+
+/// Makes a process that of a user whom this root knows.
+pub(crate) fn exec_as(process: &mut Value, root: &OwnedFd, user: &str) -> Result<(), BundleError> {
+    let user = user::resolve(root, &Security::default(), user)?;
+    process["user"] =
+        json!({"uid": user.uid, "gid": user.gid, "additionalGids": user.groups, "umask": 0o022});
+    let mut env: Vec<String> = serde_json::from_value(process["env"].take()).unwrap_or_default();
+    merge(&mut env, &[("HOME".into(), user.home)])?;
+    process["env"] = json!(env);
+    Ok(())
 }
 
 pub(super) fn command(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<String>, BundleError> {

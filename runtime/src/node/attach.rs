@@ -49,7 +49,8 @@ impl Runtime {
     ) -> Result<Attached, ExecError> {
         let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
-        if !matches!(state.status, ContainerStatus::Running(_)) {
+        // Of one that has ended the shim may hold what nobody has seen.
+        if matches!(state.status, ContainerStatus::Creating) {
             return Err(ExecError::NotRunning);
         }
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;

@@ -154,7 +154,11 @@ impl Drop for ExecEnd {
 }
 
 fn write_process(config: &Path, process: &Path, exec: &ExecSpec) -> Result<(), ExecError> {
-    let config: serde_json::Value = files::read_json(config)?.ok_or(ExecError::Unknown)?;
+    let mut config: serde_json::Value = files::read_json(config)?.ok_or(ExecError::Unknown)?;
+    if let Some(user) = &exec.user {
+        let root = std::fs::File::open(config["root"]["path"].as_str().unwrap_or(""))?;
+        bundle::exec_as(&mut config["process"], &root.into(), user)?;
+    }
     let document = bundle::exec_process(&config, exec)?;
     Ok(files::write_json(process, &document)?)
 }

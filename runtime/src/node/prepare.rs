@@ -60,6 +60,7 @@ pub(super) fn prepare(
     let pod_paths = inner.paths.pod(&pod.uid);
     let paths = pod_paths.container(&spec.name, spec.attempt);
     let (layers, image) = inner.images.unpacked(&spec.image)?;
+    let is_new = !paths.kept().is_dir();
     make_directories(&pod_paths, &paths, spec).map_err(at("make the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let (image_name, attempt) = (spec.image_name.clone(), spec.attempt);
@@ -72,6 +73,10 @@ pub(super) fn prepare(
         binds.push(BindMount { source: paths.message(), target, read_only: false });
     }
     binds.extend(volumes::resolve(&pod_paths, &paths, spec)?);
+    for bind in binds.iter().filter(|bind| is_new && spec.filled.contains(&bind.target)) {
+        images::fill_volume(&root, Path::new(&bind.target), &bind.source)
+            .map_err(at("copy the image's files into a new volume"))?;
+    }
     // Outer ones first, whatever their order in the document.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);

@@ -75,6 +75,10 @@ impl Container {
     /// Its output goes to these pipes, too. Returns what leads to its input, if that is wanted and there is one.
     pub fn attach(&mut self, pipes: [OwnedFd; 2], stdin: bool) -> io::Result<Option<OwnedFd>> {
         self.create.awaits_viewer = false;
+        if self.viewers.holds_output() {
+            self.viewers.hand_over(pipes);
+            return Ok(None);
+        }
         for (index, pipe) in pipes.into_iter().enumerate() {
             let is_open = self.output.as_ref().is_some_and(|output| output.pipes[index].is_some());
             if is_open {
@@ -138,6 +142,9 @@ impl Container {
     /// The process is reaped, and with it everything in a PID namespace of its own: the pipes hold all there is. What others that
     /// share one write later is nobody's.
     pub fn ended(&mut self, code: i32, signal: Option<i32>, buffer: &mut [u8]) -> Exit {
+        if self.create.awaits_viewer {
+            self.viewers.hold_output();
+        }
         if let Some(mut output) = self.output.take() {
             output.drain(buffer, &mut self.viewers);
         }

@@ -234,7 +234,7 @@ impl Server {
             }
             Call::Attach { name, stdin } => {
                 let container = self.container(&name)?;
-                if !container.is_running() {
+                if !container.is_running() && !container.viewers().holds_output() {
                     return Err(Refusal::NotRunning);
                 }
                 let pipes = fds.try_into().map_err(|_| Refusal::Io("attach needs two descriptors".into()))?;

@@ -8,8 +8,15 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use nix::poll::PollFlags;
 
+/// What a pipe holds at most.
+const HELD_MAX: usize = 1 << 20;
+
 #[derive(Default)]
-pub(super) struct Viewers(Vec<Viewer>);
+pub(super) struct Viewers {
+    all: Vec<Viewer>,
+    /// Both streams of a container that has ended before its first viewer came.
+    held: Option<[Vec<u8>; 2]>,
+}
 
 struct Viewer {
     stream: usize,
@@ -22,23 +29,44 @@ struct Viewer {
 impl Viewers {
     /// `pipe` does not block.
     pub fn add(&mut self, stream: usize, pipe: OwnedFd) {
-        self.0.push(Viewer { stream, pipe: pipe.into(), waiting: Vec::new(), last: false });
+        self.all.push(Viewer { stream, pipe: pipe.into(), waiting: Vec::new(), last: false });
+    }
+
+    /// What is shown from now on waits for a viewer.
+    pub fn hold_output(&mut self) {
+        self.held = Some(Default::default());
+    }
+
+    pub fn holds_output(&self) -> bool {
+        self.held.is_some()
+    }
+
+    /// These pipes get what is held, and end.
+    pub fn hand_over(&mut self, pipes: [OwnedFd; 2]) {
+        let held = self.held.take().unwrap_or_default();
+        for (stream, (pipe, waiting)) in pipes.into_iter().zip(held).enumerate() {
+            self.all.push(Viewer { stream, pipe: pipe.into(), waiting, last: true });
+        }
+        self.flush();
     }
 
     pub fn is_behind(&self) -> bool {
-        self.0.iter().any(|viewer| !viewer.waiting.is_empty())
+        self.all.iter().any(|viewer| !viewer.waiting.is_empty())
     }
 
     /// What each waits for: room if it is behind. That it has gone is told anyway.
     pub fn polled(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
-        self.0.iter().map(|viewer| {
+        self.all.iter().map(|viewer| {
             let flags = if viewer.waiting.is_empty() { PollFlags::empty() } else { PollFlags::POLLOUT };
             (flags, viewer.pipe.as_fd())
         })
     }
 
     pub fn show(&mut self, stream: usize, bytes: &[u8]) {
-        for viewer in self.0.iter_mut().filter(|viewer| viewer.stream == stream) {
+        if let Some(held) = self.held.as_mut().filter(|held| held[stream].len() < HELD_MAX) {
+            held[stream].extend_from_slice(bytes);
+        }
+        for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
             viewer.waiting.extend_from_slice(bytes);
         }
         self.flush();
@@ -46,16 +74,16 @@ impl Viewers {
 
     /// The stream has ended: its viewers see the end after what is still on its way.
     pub fn end(&mut self, stream: usize) {
-        self.0.iter_mut().filter(|viewer| viewer.stream == stream).for_each(|viewer| viewer.last = true);
+        self.all.iter_mut().filter(|viewer| viewer.stream == stream).for_each(|viewer| viewer.last = true);
         self.flush();
     }
 
     pub fn hang_up(&mut self, pipe: RawFd) {
-        self.0.retain(|viewer| viewer.pipe.as_raw_fd() != pipe);
+        self.all.retain(|viewer| viewer.pipe.as_raw_fd() != pipe);
     }
 
     pub fn flush(&mut self) {
-        self.0.retain_mut(|viewer| viewer.write().is_ok() && !(viewer.last && viewer.waiting.is_empty()));
+        self.all.retain_mut(|viewer| viewer.write().is_ok() && !(viewer.last && viewer.waiting.is_empty()));
     }
 }
 

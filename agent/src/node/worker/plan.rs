@@ -121,6 +121,11 @@ pub fn back_off(streak: u32, ran_for: i64) -> i64 {
     BACK_OFF_FIRST_MS.saturating_mul(1 << (streak - 1).min(10)).min(BACK_OFF_MOST_MS)
 }
 
+/// The same as docker has it: from a tenth of a second to a minute, and none after a run of ten seconds.
+fn short_back_off(streak: u32, ran_for: i64) -> i64 {
+    if ran_for >= 10_000 { 0 } else { (100 << streak.min(10)).min(60_000) }
+}
+
 /// The streak once a container starts again that ended by itself after so long.
 pub fn streak(before: u32, ran_for: i64) -> u32 {
     if ran_for >= BACK_OFF_RESET_MS { 1 } else { before.saturating_add(1) }
@@ -137,7 +142,7 @@ pub fn told<'a>(pod: &'a Object, name: &str) -> Option<&'a Value> {
 fn first_attempt(pod: &Object, name: &str) -> u32 {
     let begun = told(pod, name).filter(|status| status["containerID"].is_string());
     let last = begun.and_then(|status| u32::try_from(status["restartCount"].as_u64()?).ok());
-    last.map_or(0, |last| last.saturating_add(1))
+    last.map_or(0, |last| last.saturating_add(1)).max(containers::run(pod))
 }
 
 /// Decides for a pod that should run here; `None` when its object is gone.
@@ -312,12 +317,14 @@ fn consider(pod: &Object, name: &str, policy: &str, facts: &Facts) -> Considered
         ContainerState::Stale => Considered::Do(Step::Discard { container: name.into() }),
         ContainerState::Running { .. } if found.replaced => Considered::Do(Step::Stop {
             containers: vec![name.into()],
-            grace_seconds: pod.int("/spec/terminationGracePeriodSeconds"),
+            grace_seconds: containers::grace(pod),
         }),
         ContainerState::Running { .. } => Considered::Later(None),
         ContainerState::Exited { .. } if found.replaced => start(found.attempt + 1),
+        ContainerState::Exited { .. } if containers::is_last_try(pod, found.attempt) => Considered::Done,
         ContainerState::Exited { code, started, finished } if restarts(policy, code) => {
-            let due = finished + back_off(found.streak, finished - started);
+            let wait = if containers::is(pod, containers::CONTAINER) { short_back_off } else { back_off };
+            let due = finished + wait(found.streak, finished - started);
             if facts.now >= due { start(found.attempt + 1) } else { Considered::Later(Some(due)) }
         }
         ContainerState::Exited { .. } => Considered::Done,
@@ -396,6 +403,12 @@ mod tests {
         let pod = pod("Always", json!({"status": {"containerStatuses": status}}));
         assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 4));
         assert_eq!(next(Some(&pod), &facts(vec![fact("a", 4, UP)], 0)), start("b", 0));
+    }
+
+    #[test]
+    fn a_container_that_moves_begins_with_the_run_that_counts() {
+        let pod = pod("Always", json!({"metadata": {"annotations": {containers::RUN: "3"}}}));
+        assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 3));
     }
 
     #[test]

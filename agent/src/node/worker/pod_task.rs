@@ -3,6 +3,7 @@
 //! Decides only how long to wait after an action failed. It must not act without the plan.
 
 mod around;
+mod by_hand;
 mod hooks;
 mod pulling;
 mod room;
@@ -28,7 +29,6 @@ use super::{claims, pods, spec};
 use crate::clock;
 use crate::context::{MemberContext, Stage};
 use crate::node::fabric;
-use crate::objects::delete::DeleteOptions;
 use crate::objects::events::Report;
 use crate::objects::sealed::Opener;
 use crate::objects::{Target, decode_object};
@@ -37,9 +37,6 @@ use pulling::Pulling;
 
 /// Longest wait between two tries of an action that fails.
 const RETRY_MOST: Duration = Duration::from_secs(10);
-
-/// How long a container's first output waits for whoever started it.
-const VIEWER: Duration = Duration::from_secs(10);
 
 const LATE: &str = "Pod was active on the node longer than the specified deadline";
 
@@ -146,6 +143,7 @@ impl PodTask {
             let gone = pod.is_none();
             if let Some(pod) = &pod {
                 self.last = Some(pod.clone());
+                self.forget_failures_if_stopped(pod);
             }
             let state = self.cluster.runtime.pod(&self.uid).await;
             let now = clock::wall().as_millisecond();
@@ -176,7 +174,7 @@ impl PodTask {
                 self.tell_back_off(pod, &facts);
                 self.follow_files(pod, state.as_ref()).await;
             }
-            if let Some(pod) = pod.as_ref().filter(|pod| is_to_go(pod)) {
+            if let Some(pod) = pod.as_ref().filter(|pod| by_hand::is_to_go(pod)) {
                 self.remove_object(pod).await;
             }
             match step {
@@ -279,6 +277,9 @@ impl PodTask {
     async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActError> {
         let runtime = &self.cluster.runtime;
         match step {
+            Step::Sandbox if let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) => {
+                self.sandbox_or_reason(pod).await
+            }
             Step::Sandbox => self.sandbox(pod.ok_or_else(|| failed("the pod is gone"))?).await,
             Step::Start { container, attempt } => {
                 let pod = pod.ok_or_else(|| failed("the pod is gone"))?.clone();
@@ -343,7 +344,10 @@ impl PodTask {
             message,
         };
         let located = claims::located(&self.cluster, pod).await;
-        let pod = &located.map_err(|message| problem("CreateContainerConfigError", message))?;
+        let pod = &located.map_err(|message| match self.awaits_volume(pod) {
+            true => failed(message),
+            false => problem("CreateContainerConfigError", message),
+        })?;
         let container = document(pod, name);
         let image = self.image(pod, name, &container).await?;
         let unready =
@@ -367,7 +371,7 @@ impl PodTask {
         match self.cluster.runtime.start_container(&self.uid, spec).await {
             Ok(_) => {
                 if awaits_viewer {
-                    self.let_go_soon(name);
+                    self.let_go_soon(name, attempt);
                 }
                 self.waiting.remove(name);
                 Report::normal(pods(), pod, "Started", &format!("Started container {name}"))
@@ -385,27 +389,6 @@ impl PodTask {
                 Err(problem("CreateContainerConfigError", error.to_string()))
             }
             Err(error) => Err(problem("CreateContainerError", error.to_string())),
-        }
-    }
-
-    /// Whoever was to see a container's first output may have gone: it does not wait for ever.
-    fn let_go_soon(&self, name: &str) {
-        let (cluster, uid, name) = (self.cluster.clone(), self.uid.clone(), ContainerName::new(name));
-        clock::spawn(async move {
-            tokio::time::sleep(VIEWER).await;
-            if let Ok(name) = name {
-                // To attach is enough.
-                let _ = cluster.runtime.attach(&uid, &name, false).await;
-            }
-        });
-    }
-
-    /// Removes a pod that somebody wanted only until its end.
-    async fn remove_object(&self, pod: &Object) {
-        let target = Target { kind: pods(), namespace: pod.namespace(), name: pod.name() };
-        let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
-        if let Err(error) = self.cluster.objects.delete(target, &options).await {
-            warn!(pod = %self.title(), %error, "it has ended and could not be removed");
         }
     }
 
@@ -436,12 +419,6 @@ impl PodTask {
         let _ = tokio::time::timeout(Duration::from_secs(1), pod.wait_for(Option::is_none)).await;
         Ok(())
     }
-}
-
-/// Whether a pod has ended that goes then. One that somebody looks at is removed by him.
-fn is_to_go(pod: &Object) -> bool {
-    let is = |name| containers::is(pod, name);
-    plan::leaves(pod) && !pod.is_deleting() && is(containers::REMOVE) && !is(containers::ATTACHED)
 }
 
 /// Whether an earlier agent's sandbox is attached: the fabric's own start does it. Host ports may have been refused to it, unless

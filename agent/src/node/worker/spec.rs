@@ -49,7 +49,7 @@ pub const DNS: [&str; 2] = ["10.43.0.10", "10.43.0.11"];
 pub fn sandbox(pod: &Object, pod_ip: &str, machine: &str, resolv_conf: &str) -> Result<PodSpec, SpecError> {
     let uid = PodUid::new(pod.uid()).map_err(|error| SpecError::Invalid(error.to_string()))?;
     let mut spec = PodSpec::new(uid, pod.namespace(), pod.name());
-    let hostname = pod.text("/spec/hostname");
+    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(pod.text("/spec/hostname"));
     let name = if hostname.is_empty() { pod.name() } else { hostname };
     spec.hostname = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_string();
     let asks = |field: &str| pod.0["spec"][field] == true;
@@ -206,8 +206,17 @@ pub fn container(
         spec.security.user = Some(user.into());
     }
     spec.keeps_files = containers::is(pod, containers::CONTAINER);
-    spec.awaits_viewer = containers::is(pod, containers::ATTACHED);
+    spec.awaits_viewer = containers::is(pod, containers::ATTACHED) && attempt == containers::run(pod);
+    spec.filled = filled(pod, document);
     Ok(spec)
+}
+
+/// The paths of the volumes that begin with the image's files.
+fn filled(pod: &Object, container: &Value) -> Vec<String> {
+    let names = containers::said(pod, containers::FILLED).unwrap_or("");
+    let mounts = container["volumeMounts"].as_array().into_iter().flatten();
+    let mounts = mounts.filter(|mount| names.split(',').any(|name| mount["name"] == name));
+    mounts.filter_map(|mount| mount["mountPath"].as_str().map(String::from)).collect()
 }
 
 fn strings(value: &Value) -> Vec<String> {

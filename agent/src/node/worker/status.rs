@@ -186,7 +186,7 @@ fn container(pod: &Object, spec: &Value, policy: &str, idle: &'static str, seen:
             status["started"] = json!(seen.probes.started(name));
         }
         ContainerStatus::Exited(exit)
-            if (replaced || restarts(policy, exit.code))
+            if (replaced || restarts(policy, exit.code) && !containers::is_last_try(pod, state.attempt))
                 && !leaves(pod)
                 && containers::stopped(pod).is_none() =>
         {

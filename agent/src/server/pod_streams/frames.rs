@@ -36,7 +36,13 @@ pub(crate) async fn exec(
     if args.is_empty() {
         return Err(ApiError::BadRequest("exec needs a command".into()));
     }
-    let wish = SessionWish::Exec { args, stdin: query.is_true("stdin"), tty: query.is_true("tty") };
+    let (stdin, tty) = (query.is_true("stdin"), query.is_true("tty"));
+    let env = query.all("env").filter_map(|line| line.split_once('='));
+    let env: Vec<(String, String)> = env.map(|(name, value)| (name.into(), value.into())).collect();
+    let wish = match ["workdir", "user"].map(|name| query.get(name).map(String::from)) {
+        [None, None] if env.is_empty() => SessionWish::Exec { args, stdin, tty },
+        [cwd, user] => SessionWish::ExecWith { args, stdin, tty, env, cwd, user },
+    };
     let place = place(cluster, namespace, name, query.get("container")).await?;
     let session = sessions::begin(cluster, place, wish).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))

@@ -142,6 +142,10 @@ async fn start(
             let spec = ExecSpec { args, stdin, tty, ..ExecSpec::default() };
             cluster.runtime.exec(&uid, &container, spec).await.map(Process::from)
         }
+        SessionWish::ExecWith { args, stdin, tty, env, cwd, user } => {
+            let spec = ExecSpec { args, env, cwd, user, stdin, tty };
+            cluster.runtime.exec(&uid, &container, spec).await.map(Process::from)
+        }
         SessionWish::Attach { stdin } => {
             cluster.runtime.attach(&uid, &container, stdin).await.map(Process::from)
         }

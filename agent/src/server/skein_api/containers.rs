@@ -31,7 +31,7 @@ pub async fn answer(
     let change: &(dyn Fn(&mut Object) + Sync) = match verb {
         "stop" => &|pod| stop(pod, seconds),
         "start" => &|pod| start(pod, attached),
-        "restart" => &|pod| restart(pod),
+        "restart" => &|pod| restart(pod, seconds),
         "kill" => match query.get("signal").map(signal).transpose()? {
             None | Some(KILL) => &|pod| stop(pod, Some(0)),
             Some(signal) => return send(cluster, namespace, name, signal).await,
@@ -55,7 +55,11 @@ pub async fn answer(
         match cluster.store.transact(plan, None).await {
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(write_error(error)),
-            Ok(_) => return Ok(http::json(200, &new.0)),
+            Ok(revision) => {
+                // Whoever watches from here on misses nothing.
+                new.set(&["metadata", "resourceVersion"], json!(revision.0.to_string()));
+                return Ok(http::json(200, &new.0));
+            }
         }
     }
     Err(ApiError::Unavailable(format!("{name} changes all the time: try again")))
@@ -81,18 +85,19 @@ fn stop(pod: &mut Object, seconds: Option<u64>) {
 fn start(pod: &mut Object, attached: bool) {
     let runs =
         pod.list("/status/containerStatuses").iter().any(|status| status["state"]["running"].is_object());
-    if !runs {
-        restart(pod);
+    if !runs || containers::stopped(pod).is_some() {
+        restart(pod, None);
         note(pod, containers::ATTACHED, attached.then(|| "true".into()));
     }
 }
 
-fn restart(pod: &mut Object) {
+fn restart(pod: &mut Object, seconds: Option<u64>) {
     let begun = |status: &&Value| status["containerID"].is_string();
     let last = pod.list("/status/containerStatuses").iter().find(begun);
     let next = last.and_then(|status| status["restartCount"].as_u64()).map_or(0, |last| last + 1);
     note(pod, containers::STOPPED, None);
     note(pod, containers::ATTACHED, None);
+    note(pod, containers::GRACE, seconds.map(|seconds| seconds.to_string()));
     note(pod, containers::RUN, Some(next.to_string()));
     if matches!(pod.text("/status/phase"), "Succeeded" | "Failed") {
         pod.set(&["status", "phase"], json!("Pending"));

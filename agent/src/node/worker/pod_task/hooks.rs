@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use api::Object;
+use api::{Object, containers};
 use futures_util::future::join_all;
 use runtime::ids::ContainerName;
 use runtime::state::ContainerStatus;
@@ -108,6 +108,8 @@ impl PodTask {
         let sooner = |pod: &Option<Object>| {
             pod.as_ref().is_none_or(|pod| {
                 pod.is_deleting() && pod.int("/metadata/deletionGracePeriodSeconds") < grace_seconds
+                    || containers::stopped(pod)
+                        .is_some_and(|seconds| seconds < grace_seconds && !plan::leaves(pod))
             })
         };
         if pod.wait_for(sooner).await.is_err() {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use api::{Object, keys};
+use api::{Object, containers, keys};
 use runtime::state::PodState;
 use serde_json::{Value, json};
 use tracing::warn;
@@ -122,7 +122,9 @@ impl PodTask {
             let view = self.cluster.store.view();
             let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
             let mut current = decode_object(entry).map_err(failed)?.without_resource_version();
-            if current.uid() != pod.uid() || current.0["status"] == *status {
+            // The end of a run must not be taken for that of one which somebody has started since.
+            let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(pod);
+            if is_other || current.0["status"] == *status {
                 return Ok(());
             }
             current.0["status"] = status.clone();

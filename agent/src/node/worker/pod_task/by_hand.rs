@@ -1,0 +1,109 @@
+//! Containers that somebody starts by hand, as with docker, and waits for.
+//!
+//! Decides when a failure is told in the container's state, which ends that wait: what passes in a moment is not.
+
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::time::Duration;
+
+use api::{Object, containers};
+use runtime::ids::ContainerName;
+use serde_json::Value;
+use tracing::warn;
+
+use super::{ActError, PodTask, failed};
+use crate::clock;
+use crate::node::worker::{plan, pods};
+use crate::objects::Target;
+use crate::objects::delete::DeleteOptions;
+
+/// How long a container's first output waits for whoever started it.
+const VIEWER: Duration = Duration::from_secs(10);
+/// Tries that fail silently: a container that has just ended gives its ports back.
+const SANDBOX_TRIES: u32 = 2;
+/// The same while a new claim gets its volume.
+const VOLUME_TRIES: u32 = 5;
+
+impl PodTask {
+    /// Makes the sandbox. One that is refused holds no port.
+    pub(super) async fn sandbox_or_reason(&mut self, pod: &Object) -> Result<(), ActError> {
+        let mut message = match pod.list("/spec/containers/0/ports").iter().find_map(refusal) {
+            Some(message) => message,
+            None => match self.sandbox(pod).await {
+                Ok(()) => return Ok(()),
+                Err(error) => error.to_string(),
+            },
+        };
+        self.cluster.fabric.detach(self.uid.as_str()).await;
+        if self.failures < SANDBOX_TRIES {
+            return Err(failed(message));
+        }
+        for other in self.cluster.runtime.pods().await {
+            let owner = format!("belongs to {}", other.spec.uid.as_str());
+            message = message.replace(&owner, &format!("belongs to {}", other.spec.name));
+        }
+        let name = pod.text("/spec/containers/0/name").into();
+        Err(ActError::Container { name, reason: "CreatePodSandboxError", message })
+    }
+
+    pub(super) fn awaits_volume(&self, pod: &Object) -> bool {
+        containers::is(pod, containers::CONTAINER) && self.failures < VOLUME_TRIES
+    }
+
+    /// Whoever starts it next hears of that start alone.
+    pub(super) fn forget_failures_if_stopped(&mut self, pod: &Object) {
+        if containers::stopped(pod).is_some() && !self.waiting.is_empty() {
+            self.waiting.clear();
+            self.failures = 0;
+        }
+    }
+
+    /// Whoever was to see a container's first output may have gone: it does not wait for ever.
+    pub(super) fn let_go_soon(&self, name: &str, attempt: u32) {
+        let (cluster, uid, name) = (self.cluster.clone(), self.uid.clone(), ContainerName::new(name));
+        clock::spawn(async move {
+            tokio::time::sleep(VIEWER).await;
+            let state = cluster.runtime.pod(&uid).await;
+            let is_same =
+                state.is_some_and(|state| state.containers.iter().any(|one| one.attempt == attempt));
+            if is_same && let Ok(name) = name {
+                // To attach is enough.
+                let _ = cluster.runtime.attach(&uid, &name, false).await;
+            }
+        });
+    }
+
+    /// Removes a pod that somebody wanted only until its end.
+    pub(super) async fn remove_object(&self, pod: &Object) {
+        let target = Target { kind: pods(), namespace: pod.namespace(), name: pod.name() };
+        let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
+        if let Err(error) = self.cluster.objects.delete(target, &options).await {
+            warn!(pod = %self.title(), %error, "it has ended and could not be removed");
+        }
+    }
+}
+
+/// Whether a pod has ended that goes then. One that somebody looks at is removed by him.
+pub(super) fn is_to_go(pod: &Object) -> bool {
+    let is = |name| containers::is(pod, name);
+    plan::leaves(pod) && !pod.is_deleting() && is(containers::REMOVE) && !is(containers::ATTACHED)
+}
+
+/// Why a port of the machine cannot be had. The rules would take a program's connections away without a word.
+fn refusal(port: &Value) -> Option<String> {
+    let number = u16::try_from(port["hostPort"].as_u64()?).ok()?;
+    let address = port["hostIP"].as_str().and_then(|text| text.parse().ok()).unwrap_or(Ipv4Addr::UNSPECIFIED);
+    let error = match port["protocol"] == "UDP" {
+        true => UdpSocket::bind((address, number)).err()?,
+        false => TcpListener::bind((address, number)).err()?,
+    };
+    match error.kind() {
+        ErrorKind::AddrInUse => Some(format!(
+            "port {number} is in use by a program of the machine: choose another one; 'ss -tulpn' there names the program"
+        )),
+        ErrorKind::AddrNotAvailable => {
+            Some(format!("{address} is no address of the machine: leave it out of -p"))
+        }
+        _ => None,
+    }
+}

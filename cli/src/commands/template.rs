@@ -1,61 +1,52 @@
 //! Docker's `--format`: text with `{{.Field}}` in it.
 //!
-//! Decides what a template means, as far as paths go: `{{.A.B}}`, `{{json .A}}`, `{{index .A 0}}`, `{{index .A "key"}}`. Other words of Go's templates are
-//! refused by name.
+//! Decides what a template means: fields, `range`, `if`, `with` and the usual functions. Other words of Go's templates are refused by name.
 
-use serde_json::Value;
+mod syntax;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
 
 use super::CommandError;
+use syntax::{Part, Term};
 
 /// A template, read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template(Vec<Part>);
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
-    Text(String),
-    Field { path: Vec<String>, is_json: bool },
-}
+type Variables<'a> = BTreeMap<&'a str, &'a Value>;
 
 impl Template {
     /// `\t` and `\n` stand for what they mean, as people type them in quotes.
     pub fn parse(text: &str) -> Result<Template, CommandError> {
-        let refused = |why: String| CommandError::Usage(format!("--format {text:?}: {why}"));
-        let (mut parts, mut rest) = (Vec::new(), text);
-        while let Some((before, from)) = rest.split_once("{{") {
-            let (inner, after) = from.split_once("}}").ok_or_else(|| refused("a '{{' has no '}}'".into()))?;
-            parts.push(Part::Text(plain(before)));
-            parts.push(field(inner.trim()).ok_or_else(|| {
-                refused(format!("{inner:?} is not understood: write {{{{.Field}}}}, {{{{json .Field}}}} or {{{{index .Field 0}}}}"))
-            })?);
-            rest = after;
-        }
-        parts.push(Part::Text(plain(rest)));
-        Ok(Template(parts))
+        syntax::parse(text)
+            .map(Template)
+            .map_err(|why| CommandError::Usage(format!("--format {text:?}: {why}")))
     }
 
     /// Fields that are not there are refused with those that are.
     pub fn fill(&self, value: &Value) -> Result<String, CommandError> {
-        let filled = self.0.iter().map(|part| match part {
-            Part::Text(text) => Ok(text.clone()),
-            Part::Field { path, is_json } => {
-                let found = find(value, path)?;
-                Ok(if *is_json { found.to_string() } else { shown(found) })
-            }
-        });
-        filled.collect()
+        filled(&self.0, &[("", value), ("$", value)].into())
+            .map_err(|why| CommandError::Usage(format!("--format: {why}")))
     }
 
     /// The names of the fields in their places: the first line of a table.
     pub fn titles(&self) -> String {
         let title = |part: &Part| match part {
             Part::Text(text) => text.clone(),
-            Part::Field { path, .. } => match path.last().map_or("", String::as_str) {
-                "ID" => "IMAGE ID".into(),
-                name => spaced(name),
-            },
+            Part::Shown(term) | Part::Block { term, .. } => title(term),
         };
         self.0.iter().map(title).collect()
+    }
+}
+
+fn title(term: &Term) -> String {
+    match term {
+        Term::Field(_, name) if name == "ID" => "IMAGE ID".into(),
+        Term::Field(_, name) => spaced(name),
+        Term::Call(_, terms) => terms.iter().map(title).collect(),
+        _ => String::new(),
     }
 }
 
@@ -71,45 +62,87 @@ fn spaced(name: &str) -> String {
     title
 }
 
-fn plain(text: &str) -> String {
-    text.replace("\\t", "\t").replace("\\n", "\n")
-}
-
-fn field(inner: &str) -> Option<Part> {
-    let words: Vec<&str> = inner.split_whitespace().collect();
-    let path = |word: &str| -> Option<Vec<String>> {
-        let names = word.strip_prefix('.')?;
-        let names: Vec<String> = names.split('.').filter(|name| !name.is_empty()).map(String::from).collect();
-        names.iter().all(|name| name.chars().all(|c| c.is_alphanumeric() || c == '_')).then_some(names)
-    };
-    match words.as_slice() {
-        [one] => Some(Part::Field { path: path(one)?, is_json: false }),
-        ["json", one] => Some(Part::Field { path: path(one)?, is_json: true }),
-        ["index", one, keys @ ..] => {
-            let mut path = path(one)?;
-            path.extend(keys.iter().map(|key| key.trim_matches('"').to_string()));
-            Some(Part::Field { path, is_json: false })
+fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
+    let texts = parts.iter().map(|part| match part {
+        Part::Text(text) => Ok(text.clone()),
+        Part::Shown(term) => Ok(shown(&value(term, variables)?)),
+        Part::Block { word, names, term, body, other } => {
+            let round = |key: Value, item: &Value| {
+                let mut inner = variables.clone();
+                inner.extend(names.iter().rev().map(String::as_str).zip([item, &key]));
+                inner.extend((word != "if").then_some(("", item)));
+                filled(body, &inner)
+            };
+            match (word.as_str(), value(term, variables)?) {
+                (_, value) if !is_true(&value) => filled(other, variables),
+                ("range", Value::Array(items)) => {
+                    items.iter().enumerate().map(|(at, item)| round(json!(at), item)).collect()
+                }
+                ("range", Value::Object(fields)) => {
+                    fields.iter().map(|(key, item)| round(json!(key), item)).collect()
+                }
+                (_, value) => round(Value::Null, &value),
+            }
         }
-        _ => None,
+    });
+    texts.collect()
+}
+
+fn is_true(value: &Value) -> bool {
+    ![json!(null), json!(false), json!(0), json!(""), json!([]), json!({})].contains(value)
+}
+
+fn value(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
+    match term {
+        Term::Literal(value) => Ok(value.clone()),
+        Term::Variable(name) => {
+            variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("nothing sets {name}"))
+        }
+        Term::Field(of, name) => find(&value(of, variables)?, name).cloned(),
+        Term::Call(name, terms) => {
+            call(name, &terms.iter().map(|term| value(term, variables)).collect::<Result<Vec<_>, _>>()?)
+        }
     }
 }
 
-fn find<'a>(value: &'a Value, path: &[String]) -> Result<&'a Value, CommandError> {
-    let mut at = value;
-    for name in path {
-        let next = match at {
-            Value::Object(fields) => fields.get(name),
-            Value::Array(items) => name.parse().ok().and_then(|index: usize| items.get(index)),
-            _ => None,
-        };
-        at = next.ok_or_else(|| {
-            let known: Vec<&str> =
-                at.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-            let known = if known.is_empty() { "nothing".into() } else { known.join(", ") };
-            CommandError::Usage(format!("--format: there is no {name:?}; there is {known}"))
-        })?;
-    }
-    Ok(at)
+fn call(name: &str, values: &[Value]) -> Result<Value, String> {
+    let joined = |values: &[Value], between: &str| values.iter().map(shown).collect::<Vec<_>>().join(between);
+    Ok(match (name, values) {
+        ("json", [value]) => json!(value.to_string()),
+        // A label that is not there is empty.
+        ("index", [Value::Object(fields), Value::String(key)]) => {
+            fields.get(key).cloned().unwrap_or(json!(""))
+        }
+        ("index", [value, keys @ ..]) => {
+            keys.iter().try_fold(value, |at, key| find(at, &shown(key)))?.clone()
+        }
+        ("join", [Value::Array(items), Value::String(between)]) => json!(joined(items, between)),
+        ("split", [Value::String(text), Value::String(at)]) => text.split(at.as_str()).collect(),
+        ("println", values) => json!(joined(values, " ") + "\n"),
+        ("lower", [Value::String(text)]) => json!(text.to_lowercase()),
+        ("upper", [Value::String(text)]) => json!(text.to_uppercase()),
+        ("len", [Value::Array(items)]) => json!(items.len()),
+        ("len", [Value::Object(fields)]) => json!(fields.len()),
+        ("eq", [first, others @ ..]) => json!(others.contains(first)),
+        ("ne", [first, second]) => json!(first != second),
+        ("not", [value]) => json!(!is_true(value)),
+        _ => {
+            return Err(format!(
+                "{name:?} is not understood with these arguments: json, index, join, split, println, lower, upper, len, eq, ne and not are known"
+            ));
+        }
+    })
+}
+
+fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
+    let found = value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
+    // Docker takes both.
+    found.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
+        let known: Vec<&str> =
+            value.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+        let known = if known.is_empty() { "nothing".into() } else { known.join(", ") };
+        format!("there is no {name:?}; there is {known}")
+    })
 }
 
 /// As Go prints it, but without what would command a terminal.
@@ -132,8 +165,6 @@ fn shown(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -146,13 +177,21 @@ mod tests {
             ("{{index .RepoTags 1}}", "b:2"),
             (r#"<{{index .Config.Labels "x.y"}}>"#, r"<z\u{1b}[2J>"),
             ("{{.Config.Labels}} {{.Config.User}}", r"map[x.y:z\u{1b}[2J] <no value>"),
+            ("{{range .RepoTags}}{{println .}}{{end}}", "a:1\nb:2\n"),
+            (
+                "{{range $at, $tag := .RepoTags -}} {{$at}}={{$tag | upper}}{{$.Size}} {{end}}",
+                "0=A:15 1=B:25 ",
+            ),
+            (r#"{{join (index . "Config").Env "\" |"}}{{if eq .Size 4}}y{{else}}n{{end}}"#, "A=bn"),
             ("plain", "plain"),
         ] {
             assert_eq!(Template::parse(template).unwrap().fill(&image).unwrap(), text, "{template}");
         }
         for (template, words) in [
             ("{{.Id", "has no"),
-            ("{{range .RepoTags}}", "is not understood"),
+            ("{{range .RepoTags}}", "has no {{end}}"),
+            ("{{(.Id}}", "is not understood"),
+            ("{{pad .Id 1 1}}", "is not understood"),
             ("{{.Nope}}", "there is Config, Id"),
         ] {
             let said = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();

@@ -1,0 +1,138 @@
+//! Go's templates, read.
+//!
+//! Decides what is well formed. It must not know what functions do.
+
+use std::iter::Peekable;
+
+use serde_json::Value;
+
+/// Of blocks and of brackets in each other.
+const DEPTH_MAX: usize = 32;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Part {
+    Text(String),
+    Shown(Term),
+    /// `range`, `if` or `with`, the variables that it sets, and what stands before and behind its `else`.
+    Block {
+        word: String,
+        names: Vec<String>,
+        term: Term,
+        body: Vec<Part>,
+        other: Vec<Part>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Term {
+    Literal(Value),
+    /// `$name`, `$`, or the empty name for the dot.
+    Variable(String),
+    Field(Box<Term>, String),
+    Call(String, Vec<Term>),
+}
+
+type Words<'a> = Peekable<std::vec::IntoIter<&'a str>>;
+
+pub fn parse(mut text: &str) -> Result<Vec<Part>, String> {
+    match parts(&mut text, DEPTH_MAX)? {
+        (parts, None) => Ok(parts),
+        (_, Some(word)) => Err(format!("an '{word}' has no 'range' or 'if'")),
+    }
+}
+
+/// Up to the `end` or `else` that is given with them.
+fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a str>), String> {
+    let depth = depth.checked_sub(1).ok_or("too many blocks lie in each other")?;
+    let plain = |text: &str| Part::Text(text.replace("\\t", "\t").replace("\\n", "\n"));
+    let mut all = Vec::new();
+    while let Some((before, from)) = rest.split_once("{{") {
+        let (before, from) = from.strip_prefix("- ").map_or((before, from), |from| (before.trim_end(), from));
+        let (inner, after) = from.split_once("}}").ok_or("a '{{' has no '}}'")?;
+        let (inner, after) =
+            inner.strip_suffix(" -").map_or((inner, after), |inner| (inner, after.trim_start()));
+        *rest = after;
+        all.push(plain(before));
+        match inner.trim().split_once(' ').unwrap_or((inner.trim(), "")) {
+            (word @ ("end" | "else"), "") => return Ok((all, Some(word))),
+            (word @ ("range" | "if" | "with"), head) => {
+                let (names, head) = head.split_once(":=").unwrap_or(("", head));
+                let names = names.split_terminator(',').map(|name| name.trim().into()).collect();
+                let (body, last) = parts(rest, depth)?;
+                let (other, last) =
+                    if last == Some("else") { parts(rest, depth)? } else { (Vec::new(), last) };
+                if last != Some("end") {
+                    return Err(format!("a '{word}' has no {{{{end}}}}"));
+                }
+                all.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
+            }
+            _ => all.push(Part::Shown(term(inner)?)),
+        }
+    }
+    all.push(plain(rest));
+    Ok((all, None))
+}
+
+fn term(text: &str) -> Result<Term, String> {
+    let mut words = words(text).into_iter().peekable();
+    let term = pipeline(&mut words, DEPTH_MAX).filter(|_| words.next().is_none());
+    term.ok_or_else(|| {
+        format!(
+            "{text:?} is not understood: write {{{{.Field}}}}, {{{{json .Field}}}} or {{{{index .Field 0}}}}"
+        )
+    })
+}
+
+/// A closing bracket is one word with the fields behind it.
+fn words(text: &str) -> Vec<&str> {
+    let (mut all, mut rest) = (Vec::new(), text.trim_start());
+    while let Some(first) = rest.chars().next() {
+        let (mut others, mut is_escaped) = (rest.char_indices().skip(1), false);
+        let mut closes = |c: char| {
+            let was_escaped = is_escaped;
+            is_escaped = c == '\\' && !was_escaped;
+            c == '"' && !was_escaped
+        };
+        let end = match first {
+            '(' | '|' => Some(1),
+            '"' => others.find(|(_, c)| closes(*c)).map(|(at, _)| at + 1),
+            _ => others.find(|(_, c)| c.is_whitespace() || "()|".contains(*c)).map(|(at, _)| at),
+        };
+        let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
+        all.push(word);
+        rest = after.trim_start();
+    }
+    all
+}
+
+fn pipeline(words: &mut Words<'_>, depth: usize) -> Option<Term> {
+    let mut before = None;
+    loop {
+        let function = words.next_if(|word| word.starts_with(char::is_alphabetic));
+        let mut terms = Vec::new();
+        while words.peek().is_some_and(|word| !word.starts_with(['|', ')'])) {
+            terms.push(operand(words, depth.checked_sub(1)?)?);
+        }
+        terms.extend(before);
+        before = Some(match function {
+            Some(name) => Term::Call(name.into(), terms),
+            None => terms.pop().filter(|_| terms.is_empty())?,
+        });
+        if words.next_if_eq(&"|").is_none() {
+            return before;
+        }
+    }
+}
+
+fn operand(words: &mut Words<'_>, depth: usize) -> Option<Term> {
+    let (base, path) = match words.next()? {
+        "(" => (pipeline(words, depth)?, words.next()?.strip_prefix(')')?),
+        word if word.starts_with(['.', '$']) => {
+            let (name, path) = word.split_once('.').unwrap_or((word, ""));
+            (Term::Variable(name.into()), path)
+        }
+        word => return serde_json::from_str(word).ok().map(Term::Literal),
+    };
+    let names = path.split('.').filter(|name| !name.is_empty());
+    Some(names.fold(base, |of, name| Term::Field(Box::new(of), name.into())))
+}

@@ -2,6 +2,7 @@
 //!
 //! Decides what is measured and how (docs/benchmarks.md). It must not judge: figures go out, people compare them in one run.
 
+mod containers;
 mod failure;
 mod idle;
 mod registry;
@@ -18,13 +19,14 @@ use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
 /// Measured in this order; `crowd` only when named.
-const KNOWN: [&str; 8] = ["start", "scale", "registry", "idle", "busy", "follower", "leader", "crowd"];
+const KNOWN: [&str; 9] = ["start", "scale", "run", "registry", "idle", "busy", "follower", "leader", "crowd"];
 
 /// What can be named, for people.
 pub const PARTS: &str = "\
 Parts:
   start      a Deployment of one replica, from apply to Running
   scale      1 to 30 replicas over three hosts
+  run        'run --rm' of true, and fifty containers on one host, beside podman
   registry   a push and a pull of 200 MB, beside docker-registry
   idle       memory, CPU and store writes of an agent at rest
   busy       false deaths while both cores are busy for two minutes
@@ -257,6 +259,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         match name {
             "start" => start::one(&cluster)?,
             "scale" => start::scale(&cluster)?,
+            "run" => containers::beside_podman(&cluster, &config.archive)?,
             "registry" => registry::beside_docker_registry(&cluster)?,
             "idle" => idle::quiet(&cluster)?,
             "busy" => idle::busy(&cluster)?,

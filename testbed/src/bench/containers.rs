@@ -1,0 +1,75 @@
+//! Containers as people start them by hand: `skein run` beside `podman run`, on one host, each with its usual network.
+//!
+//! Times are those of the commands, from their start to their end.
+
+use std::path::Path;
+use std::time::Duration;
+
+use super::{BenchError, Cluster, spread};
+use crate::clock;
+
+const ROUNDS: usize = 20;
+const CROWDS: usize = 3;
+const CROWD: usize = 50;
+const LIMIT: Duration = Duration::from_secs(300);
+/// A host has no systemd, and may not raise its limits.
+const SETTINGS: &str = r#"
+[containers]
+default_ulimits = []
+log_driver = "k8s-file"
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "none"
+[network]
+network_config_dir = "/srv/podman-networks"
+"#;
+const PODMAN: &str = "env CONTAINERS_CONF=/srv/podman.conf podman --root /srv/podman --runroot /run/podman";
+
+/// How one of the two is told what to do.
+struct Tool {
+    name: &'static str,
+    run: String,
+    remove: String,
+}
+
+pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
+    let mut tools = vec![Tool { name: "skein", run: "skein run".into(), remove: "skein rm -f".into() }];
+    match podman(cluster, archive) {
+        Ok(podman) => tools.push(podman),
+        Err(error) => println!("podman does not run in a host here: {error}"),
+    }
+    let image = &cluster.image;
+    for Tool { name, run, .. } in &tools {
+        let times = (0..ROUNDS).map(|_| timed(cluster, &format!("{run} --rm {image} true")));
+        println!("run --rm of true, {name}: {}", spread(times.collect::<Result<_, _>>()?));
+    }
+    for Tool { name, run, remove } in &tools {
+        let all = format!("seq -f crowd%g {CROWD} | xargs -P {CROWD} -I NAME");
+        let mut times = Vec::new();
+        for _ in 0..CROWDS {
+            times.push(timed(cluster, &format!("{all} {run} -d --name NAME {image} sleep 1000"))?);
+            timed(cluster, &format!("{all} {remove} NAME"))?;
+            let pods = cluster.host(0).data_path().join("pods");
+            cluster.wait("the containers' files to go", || Ok(std::fs::read_dir(&pods)?.next().is_none()))?;
+        }
+        println!("{CROWD} times run -d at once, {name}: {}", spread(times));
+    }
+    Ok(())
+}
+
+/// With the image, and tried once.
+fn podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
+    let host = cluster.host(0);
+    std::fs::copy(archive, host.srv_path().join("image.tar"))?;
+    std::fs::write(host.srv_path().join("podman.conf"), SETTINGS)?;
+    let run = format!("{PODMAN} run --pull never --cgroup-parent {}/podman", host.cgroup_parent());
+    timed(cluster, &format!("{PODMAN} load -i /srv/image.tar && {run} --rm {} true", cluster.image))?;
+    Ok(Tool { name: "podman", run, remove: format!("{PODMAN} rm -f -t 0") })
+}
+
+/// Milliseconds that a line takes on the first host.
+fn timed(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
+    let began = clock::now();
+    cluster.host(0).command(["sh", "-c", line]).limit(LIMIT).ok()?;
+    Ok(began.elapsed().as_secs_f64() * 1000.0)
+}

@@ -44,6 +44,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::client::{Client, ClientError};
 use crate::output::Format;
+pub use run::NOTHING_RAN;
 
 /// skein: one container cluster out of Linux machines.
 #[derive(Debug, Parser)]
@@ -149,7 +150,7 @@ enum Command {
     /// Start containers that were stopped or have ended.
     Start(containers::Start),
     /// Stop containers and start them again.
-    Restart(containers::Named),
+    Restart(containers::Stop),
     /// Send a signal to containers.
     Kill(containers::Kill),
     /// Remove containers.
@@ -168,6 +169,11 @@ enum Command {
     /// Containers, with docker's verbs.
     #[command(subcommand)]
     Container(containers::Container),
+    /// Remove the containers that have ended.
+    Prune(containers::Prune),
+    /// Containers, images and volumes together.
+    #[command(subcommand)]
+    System(containers::System),
     /// Volumes of containers.
     #[command(subcommand)]
     Volume(volume::Volume),
@@ -273,7 +279,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Ps(ps) => ps.run(&client).await?,
         Command::Stop(stop) => stop.run(&client).await?,
         Command::Start(start) => return start.run(&client).await,
-        Command::Restart(named) => named.restart(&client).await?,
+        Command::Restart(stop) => stop.restart(&client).await?,
         Command::Kill(kill) => kill.run(&client).await?,
         Command::Rm(rm) => rm.run(&client).await?,
         Command::Wait(wait) => wait.run(&client).await?,
@@ -282,6 +288,8 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Top(top) => top.run(&client).await?,
         Command::Stats(stats) => stats.run(&client).await?,
         Command::Container(container) => return container.run(&client).await,
+        Command::Prune(prune) => prune.run(&client).await?,
+        Command::System(system) => system.run(&client).await?,
         Command::Volume(volume) => volume.run(&client).await?,
         Command::User(user) => user.run(&client).await?,
         Command::Repository(repository) => repository.run(&client).await?,

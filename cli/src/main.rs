@@ -25,6 +25,13 @@ fn main() -> ExitCode {
     }
     let command = match line::parse(std::env::args_os().skip(1).collect()) {
         Ok(command) => command,
+        // Scripts tell a wrong flag from the container's own code.
+        Err(Refused::Clap(error))
+            if error.use_stderr() && std::env::args_os().nth(1).is_some_and(|word| word == "run") =>
+        {
+            let _ = error.print();
+            return ExitCode::from(commands::NOTHING_RAN);
+        }
         Err(Refused::Clap(error)) => error.exit(),
         Err(Refused::Answered(answer)) => {
             output::error(&answer);

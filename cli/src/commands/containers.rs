@@ -1,179 +1,37 @@
-//! Docker's verbs for containers that are there: `ps`, `stop`, `start`, `restart`, `kill`, `rm`, `wait`, `port`.
+//! Docker's verbs for containers that are there: `stop`, `start`, `restart`, `kill`, `rm`, `wait`, `port`.
 //!
-//! Decides how their states read. What the verbs do is the agents' matter.
+//! Decides what each waits for. What the verbs do is the agents' matter.
 
+pub mod filters;
 mod inspect;
+mod list;
+pub mod names;
+mod prune;
 mod usage;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
-use api::containers;
-use api::duration::age;
 use clap::{Args, Subcommand};
+use futures_util::{StreamExt, stream};
 use hyper::Method;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::run::{Standing, Standings, standing};
-use super::{CommandError, pods, words};
+use super::run::{Run, Standing, Standings, is_container, is_lost, machine, standing};
+use super::{CommandError, cp, exec, logs, pods, words};
 use crate::client::{Client, escape};
 use crate::output;
-pub use inspect::Inspect;
+pub use inspect::{Inspect, labels, show};
+pub use list::Ps;
+pub use prune::{Prune, System};
 pub use usage::{Stats, Top};
 
-const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
 /// Characters of an id in lists.
 const SHORT: usize = 12;
-
-#[derive(Debug, Args)]
-pub struct Ps {
-    /// Also those that have ended.
-    #[arg(short, long)]
-    all: bool,
-    /// Ids alone.
-    #[arg(short, long)]
-    quiet: bool,
-    #[arg(long)]
-    no_trunc: bool,
-    /// The newest.
-    #[arg(short, long)]
-    latest: bool,
-    /// name=, status=, ancestor=, label= or node=; may be repeated.
-    #[arg(short, long)]
-    filter: Vec<String>,
-    /// For example '{{.Names}}', 'table {{.ID}}\t{{.Status}}' or 'json'.
-    #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
-    format: Option<String>,
-    #[arg(short = 'n', long, default_value = "default")]
-    namespace: String,
-    /// Of all namespaces.
-    #[arg(short = 'A', long)]
-    all_namespaces: bool,
-}
-
-impl Ps {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
-        let list = client.get(&words::kind("pods")?.path(namespace)).await?;
-        let now = ::agent::clock::wall();
-        let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
-        let made = |pod: &&Value| pod["metadata"]["creationTimestamp"].as_str().unwrap_or("").to_string();
-        pods.sort_by_key(|pod| std::cmp::Reverse(made(pod)));
-        let mut rows: Vec<Value> = pods.iter().flat_map(|pod| rows(pod, now, self.no_trunc)).collect();
-        let filters = self.filter.iter().map(|filter| filter.split_once('=').ok_or(filter));
-        for filter in filters {
-            let (field, wanted) =
-                filter.map_err(|text| CommandError::Usage(format!("--filter {text:?}: write NAME=VALUE")))?;
-            let field = match field {
-                "name" => "Names",
-                "status" => "State",
-                "ancestor" => "Image",
-                "label" => "Labels",
-                "node" => "Node",
-                "id" => "ID",
-                _ => {
-                    return Err(CommandError::Usage(format!(
-                        "--filter {field}: name, id, status, ancestor, label and node are known"
-                    )));
-                }
-            };
-            rows.retain(|row| row[field].as_str().is_some_and(|text| text.contains(wanted)));
-        }
-        let states_asked = self.filter.iter().any(|filter| filter.starts_with("status="));
-        if !self.all && !self.latest && !states_asked {
-            rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
-        }
-        if self.latest {
-            rows.truncate(1);
-        }
-        if self.quiet {
-            rows.iter().for_each(|row| println!("{}", row["ID"].as_str().unwrap_or("")));
-            return Ok(());
-        }
-        let text = super::images::formatted(self.format.as_deref().unwrap_or(TABLE), TABLE, &rows)?;
-        // Docker's own titles, of the same widths as those that the fields give.
-        let id = if rows.is_empty() { "IMAGE ID" } else { "IMAGE ID    " };
-        output::print(&text.replacen(id, "CONTAINER ID", 1).replacen("RUNNING FOR", "CREATED    ", 1));
-        Ok(())
-    }
-}
-
-/// A row for each container of a pod.
-fn rows(pod: &Value, now: Timestamp, whole: bool) -> Vec<Value> {
-    let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
-    let id = pods::id(pod);
-    let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
-    let row = |spec: &Value| {
-        let name = spec["name"].as_str().unwrap_or("");
-        let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-        let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
-        let (state, words) = state(pod, &status, now);
-        let words_of = |field: &str| {
-            spec[field].as_array().into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>()
-        };
-        let command = [words_of("command"), words_of("args")].concat().join(" ");
-        let command = if whole || command.chars().count() <= 20 {
-            command
-        } else {
-            command.chars().take(19).chain(['…']).collect()
-        };
-        let labels = pod["metadata"]["labels"].as_object().into_iter().flatten();
-        let labels: Vec<String> =
-            labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
-        json!({
-            "ID": if whole { id.as_str() } else { &id[..SHORT.min(id.len())] },
-            "Image": super::images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
-            "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
-            "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": words,
-            "Ports": ports(spec).join(", "), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
-            "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { text("/metadata/name").into() },
-            "Namespace": text("/metadata/namespace"),
-        })
-    };
-    specs.iter().map(row).collect()
-}
-
-/// Docker's word for a container's state, and how it is told.
-fn state(pod: &Value, status: &Value, now: Timestamp) -> (&'static str, String) {
-    let since = |time: &Value| age(time.as_str(), now);
-    let state = &status["state"];
-    if let Some(code) = state["terminated"]["exitCode"].as_i64() {
-        return ("exited", format!("Exited ({code}) {} ago", since(&state["terminated"]["finishedAt"])));
-    }
-    if state["running"].is_object() {
-        let health =
-            match (pod["spec"]["containers"][0]["readinessProbe"].is_object(), status["ready"] == true) {
-                (false, _) => "",
-                (true, true) => " (healthy)",
-                (true, false) => " (unhealthy)",
-            };
-        return ("running", format!("Up {}{health}", since(&state["running"]["startedAt"])));
-    }
-    let reason = state["waiting"]["reason"].as_str().unwrap_or("Created");
-    match status["lastState"]["terminated"]["exitCode"].as_i64() {
-        Some(code) => ("restarting", format!("Restarting ({code}): {reason}")),
-        None if matches!(reason, "ContainerCreating" | "PodInitializing" | "Created") => {
-            ("created", "Created".into())
-        }
-        None => ("created", format!("Created: {reason}")),
-    }
-}
-
-/// `0.0.0.0:8080->80/tcp`
-fn ports(container: &Value) -> Vec<String> {
-    let ports = container["ports"].as_array().into_iter().flatten().map(|port| {
-        let inner = format!(
-            "{}/{}",
-            port["containerPort"],
-            port["protocol"].as_str().unwrap_or("TCP").to_lowercase()
-        );
-        match port["hostPort"].as_u64() {
-            Some(host) => format!("{}:{host}->{inner}", port["hostIP"].as_str().unwrap_or("0.0.0.0")),
-            None => inner,
-        }
-    });
-    ports.collect()
-}
+/// Containers that are ended side by side.
+const AT_ONCE: usize = 50;
+/// How long a machine is waited for where a command can do without its answer.
+const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Containers by name or id, and the namespace that they are in.
 #[derive(Debug, Args)]
@@ -225,126 +83,144 @@ pub struct Rm {
     named: Named,
 }
 
-/// One container after the other; what fails does not keep the others.
+/// Prints the word of each that is done; what fails does not keep the others.
 async fn each(
     client: &Client,
     named: &Named,
-    act: impl AsyncFn(String, Value) -> Result<(), CommandError>,
-) -> Result<(), CommandError> {
-    let mut failed = None;
-    for word in &named.containers {
-        let done = match pods::found(client, &named.namespace, word).await {
-            Ok(pod) => act(pod["metadata"]["name"].as_str().unwrap_or("").into(), pod).await,
-            Err(error) => Err(error),
-        };
+    at_once: usize,
+    act: impl AsyncFn(Value) -> Result<(), CommandError>,
+) -> Vec<CommandError> {
+    let one = async |word: &String| {
+        act(pods::found(client, &named.namespace, word).await?).await.map(|()| word.clone())
+    };
+    let (mut all, mut failures) =
+        (stream::iter(&named.containers).map(|word| one(word)).buffered(at_once), Vec::new());
+    while let Some(done) = all.next().await {
         match done {
-            Ok(()) => println!("{word}"),
-            Err(error) => {
-                if let Some(before) = failed.replace(error) {
-                    output::error(&before);
-                }
-            }
+            Ok(word) => println!("{word}"),
+            Err(error) => failures.push(error),
         }
     }
-    failed.map_or(Ok(()), Err)
+    failures
 }
 
-pub async fn tell(client: &Client, namespace: &str, name: &str, verb: &str) -> Result<Value, CommandError> {
-    let path = format!("/skein/v1/containers/{}/{}/{verb}", escape(namespace), escape(name));
+/// Tells all failures; the last one is the command's.
+pub fn outcome(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
+    let last = failures.pop();
+    failures.iter().for_each(|error| output::error(error));
+    last.map_or(Ok(()), Err)
+}
+
+fn place(pod: &Value) -> [&str; 2] {
+    ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""))
+}
+
+pub async fn tell(client: &Client, pod: &Value, verb: &str) -> Result<Value, CommandError> {
+    let [namespace, name] = place(pod).map(escape);
+    let path = format!("/skein/v1/containers/{namespace}/{name}/{verb}");
     Ok(client.ask(Method::POST, &path, "application/json", Vec::new()).await?.value)
 }
 
-/// Waits until a container stands as it was told to. What it did in an earlier run does not count.
-async fn until(
-    client: &Client,
-    namespace: &str,
-    pod: &Value,
-    is_there: impl Fn(&Standing) -> bool,
-) -> Result<(), CommandError> {
-    let name = pod["metadata"]["name"].as_str().unwrap_or("");
-    let run = containers::run(&api::Object(pod.clone()));
-    let mut standings = Standings::of(client, namespace, name, pod).await?;
-    loop {
-        match standings.next().await? {
-            standing if standings.run() >= run && is_there(&standing) => return Ok(()),
-            Standing::Refused(why) => return Err(CommandError::Usage(why)),
-            _ => {}
+/// Tells it to end, and waits for that.
+async fn end(client: &Client, pod: &Value, verb: &str) -> Result<(), CommandError> {
+    Standings::of(client, &tell(client, pod, verb).await?).await?.stopped().await
+}
+
+/// Tells it to begin, and waits for that. One that cannot stays stopped.
+async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Standings<'a>, CommandError> {
+    if let Some(node) = pod["spec"]["nodeName"].as_str()
+        && let Err(CommandError::Usage(_)) = machine(client, Some(node)).await
+    {
+        let name = names::shown(pod);
+        return Err(CommandError::Usage(format!(
+            "container {name} is on {node}, which is not ready: 'skein rm -f {name}' gives it up"
+        )));
+    }
+    let mut standings = Standings::of(client, &tell(client, pod, verb).await?).await?;
+    if let Err(error) = standings.begun().await {
+        // Why it does not run matters more than a failure of this.
+        if tell(client, pod, "stop").await.is_ok() {
+            let settled = async { while let Ok(Standing::Refused(_)) = standings.next().await {} };
+            let _ = tokio::time::timeout(PATIENCE, settled).await;
         }
+        return Err(error);
+    }
+    Ok(standings)
+}
+
+/// Frees its name at once, and leaves alone another one that has it by now.
+pub async fn delete(client: &Client, pod: &Value) -> Result<(), CommandError> {
+    let [namespace, name] = place(pod);
+    let path = words::path(words::kind("pods")?, namespace, name);
+    let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
+    match client.ask(Method::DELETE, &path, "application/json", options.to_string().into_bytes()).await {
+        Err(error) if !matches!(error.code(), Some(404 | 409)) => Err(error.into()),
+        _ => Ok(()),
     }
 }
 
-/// It runs, or did so for a moment.
-fn has_begun(standing: &Standing) -> bool {
-    matches!(standing, Standing::Running | Standing::Ended(_))
+fn is_up(pod: &Value) -> bool {
+    is_lost(pod) || matches!(standing(pod), Standing::Running | Standing::Restarting(_))
 }
 
 impl Stop {
+    fn timed(&self, verb: &str) -> String {
+        self.time.map_or(verb.into(), |seconds| format!("{verb}?t={seconds}"))
+    }
+
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let query = self.time.map(|seconds| format!("?t={seconds}")).unwrap_or_default();
-        let (namespace, verb) = (&self.named.namespace, format!("stop{query}"));
-        each(client, &self.named, async |name, _| {
-            let pod = tell(client, namespace, &name, &verb).await?;
-            until(client, namespace, &pod, |standing| matches!(standing, Standing::Ended(_))).await
-        })
-        .await
+        outcome(
+            each(client, &self.named, AT_ONCE, async |pod| end(client, &pod, &self.timed("stop")).await)
+                .await,
+        )
+    }
+
+    pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
+        let restart = async |pod| begin(client, &pod, &self.timed("restart")).await.map(drop);
+        outcome(each(client, &self.named, 1, restart).await)
     }
 }
 
 impl Start {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
-        let namespace = &self.named.namespace;
-        let is_attached = self.attach || self.interactive;
-        let verb = if is_attached { "start?attach=true" } else { "start" };
-        if let ([word], true) = (self.named.containers.as_slice(), is_attached) {
-            let pod = pods::found(client, namespace, word).await?;
-            let name = pod["metadata"]["name"].as_str().unwrap_or("").to_string();
-            let pod = tell(client, namespace, &name, verb).await?;
-            until(client, namespace, &pod, has_begun).await?;
-            let tty = pod["spec"]["containers"][0]["tty"] == true;
-            return super::exec::attach_to(client, namespace, &name, self.interactive, tty).await;
+        if !self.attach && !self.interactive {
+            let start = async |pod| begin(client, &pod, "start").await.map(drop);
+            return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
         }
-        each(client, &self.named, async |name, _| {
-            let pod = tell(client, namespace, &name, verb).await?;
-            until(client, namespace, &pod, has_begun).await
-        })
-        .await?;
-        Ok(ExitCode::SUCCESS)
+        let [word] = self.named.containers.as_slice() else {
+            return Err(CommandError::Usage("-a and -i are for one container at a time".into()));
+        };
+        let pod = pods::found(client, &self.named.namespace, word).await?;
+        begin(client, &pod, "start?attach=true").await?.attend(self.interactive).await
     }
 }
 
 impl Kill {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (namespace, verb) = (&self.named.namespace, format!("kill?signal={}", escape(&self.signal)));
-        each(client, &self.named, async |name, pod| {
-            if !matches!(standing(&pod), Standing::Running) {
-                return Err(CommandError::Usage(format!("container {name} is not running")));
+        let kill = async |pod| match self.signal.to_uppercase().as_str() {
+            _ if !is_up(&pod) => {
+                Err(CommandError::Usage(format!("container {} is not running", names::shown(&pod))))
             }
-            tell(client, namespace, &name, &verb).await.map(drop)
-        })
-        .await
+            "KILL" | "SIGKILL" | "9" => end(client, &pod, "kill").await,
+            signal => tell(client, &pod, &format!("kill?signal={}", escape(signal))).await.map(drop),
+        };
+        outcome(each(client, &self.named, AT_ONCE, kill).await)
     }
 }
 
 impl Named {
-    pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
-        let namespace = &self.namespace;
-        each(client, &self, async |name, _| {
-            let pod = tell(client, namespace, &name, "restart").await?;
-            until(client, namespace, &pod, has_begun).await
-        })
-        .await
-    }
-
     /// Prints the exit code of each, once it has one.
     pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
         for word in &self.containers {
             let pod = pods::found(client, &self.namespace, word).await?;
-            let name = pod["metadata"]["name"].as_str().unwrap_or("");
-            let mut standings = Standings::of(client, &self.namespace, name, &pod).await?;
+            let mut standings = Standings::of(client, &pod).await?;
             let code = loop {
                 match standings.next().await? {
                     Standing::Ended(code) => break code,
                     Standing::Refused(why) => return Err(CommandError::Usage(why)),
+                    Standing::Removed => {
+                        return Err(CommandError::Usage(format!("somebody has removed {word}")));
+                    }
                     _ => {}
                 }
             };
@@ -358,43 +234,49 @@ impl Named {
         let (word, wanted) = (&self.containers[0], self.containers.get(1));
         let pod = pods::found(client, &self.namespace, word).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-        let found: Vec<String> = containers.flat_map(ports).collect();
-        for line in found {
-            let Some((outer, inner)) = line.split_once("->") else { continue };
+        let lines = containers.flat_map(list::ports).filter_map(|line| {
+            let (outer, inner) = line.split_once("->")?;
             match wanted {
-                None => println!("{inner} -> {outer}"),
-                Some(wanted) if inner == *wanted || inner.split('/').next() == Some(wanted) => {
-                    println!("{outer}")
+                None => Some(format!("{inner} -> {outer}\n")),
+                Some(wanted) => {
+                    (inner == wanted || inner.split('/').next() == Some(wanted)).then(|| format!("{outer}\n"))
                 }
-                Some(_) => {}
             }
+        });
+        let text: String = lines.collect();
+        if let Some(wanted) = wanted.filter(|_| text.is_empty()) {
+            return Err(CommandError::Usage(format!(
+                "port {wanted} is not published: 'skein port {word}' lists those that are"
+            )));
         }
+        output::print(&text);
         Ok(())
     }
 }
 
 impl Rm {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (namespace, force) = (&self.named.namespace, self.force);
-        each(client, &self.named, async |name, pod| remove(client, namespace, &name, &pod, force).await).await
+        let mut failures =
+            each(client, &self.named, AT_ONCE, async |pod| self.remove(client, &pod).await).await;
+        failures.retain(|error| {
+            !(self.force && matches!(error, CommandError::Client(error) if error.code() == Some(404)))
+        });
+        outcome(failures)
     }
-}
 
-async fn remove(
-    client: &Client,
-    namespace: &str,
-    name: &str,
-    pod: &Value,
-    force: bool,
-) -> Result<(), CommandError> {
-    if !force && matches!(standing(pod), Standing::Running) {
-        return Err(CommandError::Usage(format!(
-            "container {name} is running: 'skein stop {name}' first, or 'skein rm -f {name}'"
-        )));
+    async fn remove(&self, client: &Client, pod: &Value) -> Result<(), CommandError> {
+        let name = names::shown(pod);
+        if is_up(pod) && !self.force {
+            return Err(CommandError::Usage(format!(
+                "container {name} is running: 'skein stop {name}' first, or 'skein rm -f {name}'"
+            )));
+        }
+        if is_up(pod) && is_container(pod) {
+            // The next one finds its ports and volumes free. A machine that does not answer ends it later.
+            let _ = tokio::time::timeout(PATIENCE, end(client, pod, "kill")).await;
+        }
+        delete(client, pod).await
     }
-    let path = format!("{}?gracePeriodSeconds=0", words::path(words::kind("pods")?, namespace, name));
-    client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
-    Ok(())
 }
 
 #[derive(Debug, Subcommand)]
@@ -402,36 +284,53 @@ pub enum Container {
     /// List containers.
     #[command(visible_alias = "list", visible_alias = "ps")]
     Ls(Ps),
+    /// Run a container.
+    Run(Box<Run>),
+    /// Run a command in a container.
+    Exec(exec::Exec),
+    /// Talk to a container's first process.
+    Attach(exec::Attach),
+    /// Print a container's output.
+    Logs(logs::Logs),
+    /// Copy files to and from containers.
+    Cp(cp::Cp),
+    /// Stop containers; they keep their files.
     Stop(Stop),
+    /// Start containers that were stopped or have ended.
     Start(Start),
-    Restart(Named),
+    /// Stop containers and start them again.
+    Restart(Stop),
+    /// Send a signal to containers.
     Kill(Kill),
+    /// Remove containers.
+    #[command(alias = "remove")]
     Rm(Rm),
+    /// Wait until containers end, and print their exit codes.
     Wait(Named),
+    /// Which ports of the machine lead to a container.
     Port(Named),
+    /// Show containers in detail.
     Inspect(Inspect),
+    /// The processes of a container.
     Top(Top),
+    /// What containers use of processors and memory.
     Stats(Stats),
     /// Remove the containers that have ended.
     Prune(Prune),
-}
-
-#[derive(Debug, Args)]
-pub struct Prune {
-    /// Do not ask.
-    #[arg(short, long)]
-    force: bool,
-    #[arg(short = 'n', long, default_value = "default")]
-    namespace: String,
 }
 
 impl Container {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         match self {
             Container::Ls(ps) => ps.run(client).await?,
+            Container::Run(run) => return Ok(run.run(client).await),
+            Container::Exec(exec) => return exec.run(client).await,
+            Container::Attach(attach) => return attach.run(client).await,
+            Container::Logs(logs) => logs.run(client).await?,
+            Container::Cp(cp) => cp.run(client).await?,
             Container::Stop(stop) => stop.run(client).await?,
             Container::Start(start) => return start.run(client).await,
-            Container::Restart(named) => named.restart(client).await?,
+            Container::Restart(stop) => stop.restart(client).await?,
             Container::Kill(kill) => kill.run(client).await?,
             Container::Rm(rm) => rm.run(client).await?,
             Container::Wait(named) => named.wait(client).await?,
@@ -442,46 +341,5 @@ impl Container {
             Container::Prune(prune) => prune.run(client).await?,
         }
         Ok(ExitCode::SUCCESS)
-    }
-}
-
-impl Prune {
-    async fn run(self, client: &Client) -> Result<(), CommandError> {
-        if !self.force && !output::is_confirmed("This will remove all containers that have ended.")? {
-            return Ok(());
-        }
-        let list = client.get(&words::kind("pods")?.path(Some(&self.namespace))).await?;
-        // Pods of jobs and the like belong to whoever made them.
-        let is_over =
-            |pod: &&Value| super::run::is_container(pod) && matches!(standing(pod), Standing::Ended(_));
-        for pod in list["items"].as_array().into_iter().flatten().filter(is_over) {
-            let name = pod["metadata"]["name"].as_str().unwrap_or("");
-            remove(client, &self.namespace, name, pod, true).await?;
-            println!("{name}");
-        }
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_container_reads_as_with_docker() {
-        let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
-        let pod = |state: Value| {
-            json!({
-                "metadata": {"name": "web", "uid": "0a1b2c3d-4e5f-6071-8293-a4b5c6d7e8f9", "creationTimestamp": "2026-01-01T00:00:00Z"},
-                "spec": {"nodeName": "host1", "containers": [{"name": "web", "image": "nginx", "args": ["sleep", "9"],
-                    "ports": [{"containerPort": 80, "hostPort": 8080, "protocol": "TCP"}]}]},
-                "status": {"containerStatuses": [{"name": "web", "state": state}]},
-            })
-        };
-        let row = &rows(&pod(json!({"running": {"startedAt": "2026-01-01T00:05:00Z"}})), now, false)[0];
-        assert_eq!((&row["ID"], &row["Status"]), (&json!("0a1b2c3d4e5f"), &json!("Up 5m")));
-        assert_eq!((&row["Ports"], &row["Command"]), (&json!("0.0.0.0:8080->80/tcp"), &json!("\"sleep 9\"")));
-        let ended = json!({"terminated": {"exitCode": 137, "finishedAt": "2026-01-01T00:09:00Z"}});
-        assert_eq!(rows(&pod(ended), now, false)[0]["Status"], "Exited (137) 60s ago");
     }
 }

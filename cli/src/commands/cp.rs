@@ -33,7 +33,7 @@ pub struct Cp {
 struct Remote<'a> {
     client: &'a Client,
     namespace: &'a str,
-    pod: &'a str,
+    pod: String,
     container: Option<String>,
     path: &'a str,
 }
@@ -51,7 +51,7 @@ impl Cp {
     fn remote<'a>(&'a self, client: &'a Client, text: &'a str) -> Option<Remote<'a>> {
         let (pod, path) = text.split_once(':').filter(|(pod, _)| !pod.starts_with(['.', '/']))?;
         let (namespace, pod) = pod.split_once('/').unwrap_or((&self.scope.namespace, pod));
-        Some(Remote { client, namespace, pod, container: self.container.clone(), path })
+        Some(Remote { client, namespace, pod: pod.into(), container: self.container.clone(), path })
     }
 }
 
@@ -69,8 +69,9 @@ fn split(path: &str) -> (&str, &str) {
 impl Remote<'_> {
     /// With the container that is meant.
     async fn settled(mut self) -> Result<Self, CommandError> {
+        self.pod = pods::named(self.client, self.namespace, &self.pod).await?;
         let asked = self.container.as_deref();
-        self.container = Some(pods::container(self.client, self.namespace, self.pod, asked).await?);
+        self.container = Some(pods::container(self.client, self.namespace, &self.pod, asked).await?);
         Ok(self)
     }
 
@@ -78,6 +79,8 @@ impl Remote<'_> {
         let metadata = from.metadata().map_err(|cause| CommandError::File { path: from.into(), cause })?;
         let is_directory = self.run(&["test", "-d", self.path], None, None).await?.0 == 0;
         let (directory, name) = match is_directory || self.path.ends_with('/') {
+            // `DIRECTORY/.` is what is in it.
+            true if from.to_string_lossy().ends_with("/.") => (self.path, None),
             true => {
                 let whole = from.canonicalize()?;
                 (self.path, whole.file_name().map(|name| name.to_string_lossy().into_owned()))
@@ -137,7 +140,7 @@ impl Remote<'_> {
         input: Option<Pipe>,
         output: Option<Pipe>,
     ) -> Result<(i32, String), CommandError> {
-        let (namespace, pod) = (escape(self.namespace), escape(self.pod));
+        let (namespace, pod) = (escape(self.namespace), escape(&self.pod));
         let mut path = format!("/skein/v1/exec/{namespace}/{pod}?stdin={}", input.is_some());
         args.iter().for_each(|word| path.push_str(&format!("&command={}", escape(word))));
         if let Some(container) = &self.container {

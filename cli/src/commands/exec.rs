@@ -6,13 +6,17 @@ use std::process::ExitCode;
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::{read_frame, write_frame};
 use clap::Args;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{CommandError, Scope, pods};
 use crate::client::{Client, ClientError, escape, start};
 use crate::terminal::Raw;
+
+/// Ctrl-P Ctrl-Q
+const LEAVE: [u8; 2] = [0x10, 0x11];
 
 #[derive(Debug, Args)]
 pub struct Exec {
@@ -20,6 +24,14 @@ pub struct Exec {
     pod: String,
     #[command(flatten)]
     talk: Talk,
+    /// NAME=VALUE, or NAME for the value that it has here.
+    #[arg(short, long, value_name = "VARIABLE")]
+    env: Vec<String>,
+    /// Where the command begins.
+    #[arg(short, long, value_name = "PATH")]
+    workdir: Option<String>,
+    #[arg(help = "USER[:GROUP], by name or number", short, long)]
+    user: Option<String>,
     /// The command and its arguments.
     #[arg(trailing_var_arg = true, required = true)]
     command: Vec<String>,
@@ -41,7 +53,7 @@ struct Talk {
     #[arg(short = 'c', long)]
     container: Option<String>,
     /// Pass standard input on.
-    #[arg(short = 'i', long)]
+    #[arg(short = 'i', long, alias = "interactive")]
     stdin: bool,
     /// Standard input is a terminal.
     #[arg(short = 't', long)]
@@ -51,28 +63,46 @@ struct Talk {
 impl Exec {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         let words = self.command.iter().map(|word| format!("&command={}", escape(word)));
-        self.talk.run(client, "exec", &self.pod, &words.collect::<String>()).await
+        let variables = self.env.iter().filter_map(|line| match line.contains('=') {
+            true => Some(line.clone()),
+            false => Some(format!("{line}={}", std::env::var(line).ok()?)),
+        });
+        let more =
+            variables.map(|line| ("env", Some(line))).chain([("workdir", self.workdir), ("user", self.user)]);
+        let more = more.filter_map(|(name, value)| Some(format!("&{name}={}", escape(&value?))));
+        self.talk.run(client, "exec", &self.pod, &words.chain(more).collect::<String>()).await
     }
 }
 
 impl Attach {
-    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+    pub async fn run(mut self, client: &Client) -> Result<ExitCode, CommandError> {
+        // As with docker, a container is talked to as it was made.
+        if let Ok(pod) = pods::found(client, &self.talk.scope.namespace, &self.pod).await
+            && super::run::is_container(&pod)
+        {
+            let container = &pod["spec"]["containers"][0];
+            self.talk.stdin |= container["stdin"] == true;
+            self.talk.tty |= container["tty"] == true && std::io::stdin().is_terminal();
+        }
         self.talk.run(client, "attach", &self.pod, "").await
     }
 }
 
-/// Talks to a pod's only container from its first output on.
-pub async fn attach_to(
-    client: &Client,
-    namespace: &str,
-    pod: &str,
-    stdin: bool,
-    tty: bool,
-) -> Result<ExitCode, CommandError> {
-    let scope = Scope { namespace: namespace.into() };
-    let container = pods::container(client, namespace, pod, None).await?;
-    let talk = Talk { scope, container: Some(container), stdin, tty };
-    talk.run(client, "attach", &format!("pod/{pod}"), "").await
+/// Talks to a pod's only container. No code where the user has left it running.
+pub async fn attach_to(client: &Client, pod: &Value, stdin: bool) -> Result<Option<ExitCode>, CommandError> {
+    let text = |pointer| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+    let scope = Scope { namespace: text("/metadata/namespace").into() };
+    let tty = pod["spec"]["containers"][0]["tty"] == true && std::io::stdin().is_terminal();
+    let talk = Talk { scope, container: None, stdin, tty };
+    talk.carry(client, "attach", [text("/metadata/name"), text("/spec/containers/0/name")], "").await
+}
+
+/// Keys reach a container's terminal from a terminal alone.
+pub fn check_terminal(is_needed: bool) -> Result<(), CommandError> {
+    match is_needed && !std::io::stdin().is_terminal() {
+        true => Err(CommandError::Usage("standard input is no terminal: leave --tty (-t) out".into())),
+        false => Ok(()),
+    }
 }
 
 impl Talk {
@@ -83,9 +113,7 @@ impl Talk {
         pod: &str,
         more: &str,
     ) -> Result<ExitCode, CommandError> {
-        if self.tty && !std::io::stdin().is_terminal() {
-            return Err(CommandError::Usage("standard input is no terminal: leave --tty (-t) out".into()));
-        }
+        check_terminal(self.tty && self.stdin)?;
         let pod = pods::named(client, &self.scope.namespace, pod).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
@@ -95,13 +123,24 @@ impl Talk {
                 eprintln!("Container {container} has no terminal: Ctrl-C leaves it");
             }
         }
-        let [namespace, pod, container] = [&self.scope.namespace, &pod, &container].map(|name| escape(name));
+        Ok(self.carry(client, what, [&pod, &container], more).await?.unwrap_or(ExitCode::SUCCESS))
+    }
+
+    /// Until the process ends, or the user leaves it.
+    async fn carry(
+        &self,
+        client: &Client,
+        what: &str,
+        [pod, container]: [&str; 2],
+        more: &str,
+    ) -> Result<Option<ExitCode>, CommandError> {
+        let [namespace, pod, container] = [self.scope.namespace.as_str(), pod, container].map(escape);
         let path = format!(
             "/skein/v1/{what}/{namespace}/{pod}?container={container}&stdin={}&tty={}{more}",
             self.stdin, self.tty
         );
         let stream = client.upgrade(&path, "skein-exec").await?;
-        let (mut reader, mut writer) = tokio::io::split(stream);
+        let (reader, mut writer) = tokio::io::split(stream);
         let (frames, mut to_send) = mpsc::channel::<ExecFrame>(4);
         start(async move {
             while let Some(frame) = to_send.recv().await {
@@ -113,38 +152,56 @@ impl Talk {
             std::future::pending::<()>().await;
         });
         // Given back as it was when this ends.
-        let _raw = self.tty.then(Raw::begin).transpose()?;
+        let _raw = (self.tty && self.stdin).then(Raw::begin).transpose()?;
         if self.tty {
             start(follow_size(frames.clone()));
         }
+        let (leave, left) = oneshot::channel();
         if self.stdin {
-            start(pass_input(frames));
+            start(pass_input(frames, (self.tty && what == "attach").then_some(leave)));
         }
-        let (mut out, mut err) = (tokio::io::stdout(), tokio::io::stderr());
-        while let Some(frame) = read_frame(&mut reader).await {
-            match frame {
-                ExecFrame::Stdout(bytes) => match write(&mut out, &bytes).await {
-                    Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
-                    written => written?,
-                },
-                // Where nobody reads errors the output may still be read.
-                ExecFrame::Stderr(bytes) => drop(write(&mut err, &bytes).await),
-                ExecFrame::Exit(code) => return Ok(ExitCode::from(u8::try_from(code).unwrap_or(255))),
-                ExecFrame::Failed(why) => return Err(CommandError::Usage(why)),
-                ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } => {}
-            }
+        tokio::select! {
+            code = show_output(reader) => code.map(Some),
+            Ok(()) = left => Ok(None),
         }
-        Err(ClientError::Broken("the command's end was not told".into()).into())
     }
 }
 
-async fn pass_input(frames: mpsc::Sender<ExecFrame>) {
+async fn show_output(mut reader: impl AsyncRead + Unpin) -> Result<ExitCode, CommandError> {
+    let (mut out, mut err) = (tokio::io::stdout(), tokio::io::stderr());
+    while let Some(frame) = read_frame(&mut reader).await {
+        match frame {
+            ExecFrame::Stdout(bytes) => match write(&mut out, &bytes).await {
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
+                written => written?,
+            },
+            // Where nobody reads errors the output may still be read.
+            ExecFrame::Stderr(bytes) => drop(write(&mut err, &bytes).await),
+            ExecFrame::Exit(code) => return Ok(ExitCode::from(u8::try_from(code).unwrap_or(255))),
+            ExecFrame::Failed(why) => return Err(CommandError::Usage(why)),
+            ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } => {}
+        }
+    }
+    Err(ClientError::Broken("the command's end was not told".into()).into())
+}
+
+/// `leave` hears of Ctrl-P Ctrl-Q.
+async fn pass_input(frames: mpsc::Sender<ExecFrame>, mut leave: Option<oneshot::Sender<()>>) {
+    let mut keys = Vec::new();
     let mut input = tokio::io::stdin();
     let mut buffer = vec![0u8; 16 << 10];
     while let Ok(count) = input.read(&mut buffer).await
         && count > 0
     {
-        if frames.send(ExecFrame::Stdin(buffer[..count].to_vec())).await.is_err() {
+        keys.extend_from_slice(&buffer[..count]);
+        if let Some(leave) = leave.take_if(|_| keys.ends_with(&LEAVE)) {
+            let _ = leave.send(());
+            return;
+        }
+        if leave.is_some() && keys == LEAVE[..1] {
+            continue;
+        }
+        if frames.send(ExecFrame::Stdin(std::mem::take(&mut keys))).await.is_err() {
             return;
         }
     }

@@ -18,11 +18,11 @@ use serde_json::Value;
 use super::{CommandError, words};
 use crate::client::{Client, ClientError, escape};
 use crate::output;
-pub use list::{Images, formatted};
+pub use list::{Images, titled};
 pub use load::Load;
 pub use logins::{Login, Logout};
 pub use look::{History, Inspect, described_by};
-pub use prune::Prune;
+pub use prune::{HAVE_PODS, Prune};
 pub use save::Save;
 pub use transfer::{Pull, Push};
 
@@ -81,7 +81,7 @@ pub async fn ready(client: &Client, name: &str, when: &str) -> Result<(), Comman
         }
         _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
     }
-    transfer::Pull::quietly(name).run(client).await
+    transfer::Pull::silently(client, name).await
 }
 
 /// An error of the agent, which may be that it has no image of a name.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{CommandError, things, words};
-use crate::client::{Client, escape};
+use crate::client::{Client, ClientError, escape};
 
 /// Kinds whose pods may be meant by a name alone.
 const MAKE_PODS: [&str; 4] = ["deployment", "statefulset", "daemonset", "job"];
@@ -91,7 +91,8 @@ pub fn id(pod: &Value) -> String {
 /// The pod of a container: by its name, else by the beginning of its id.
 pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value, CommandError> {
     let kind = words::kind("pods")?;
-    let missing = match client.get(&words::path(kind, namespace, word)).await {
+    let name = super::containers::names::of_object(word).unwrap_or_else(|_| word.into());
+    let missing = match client.get(&words::path(kind, namespace, &name)).await {
         Err(error) if error.code() == Some(404) => error,
         found => return Ok(found?),
     };
@@ -103,7 +104,11 @@ pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value
         (Some(_), Some(_)) => {
             Err(CommandError::Usage(format!("several containers have an id that begins with {word}")))
         }
-        (None, _) => Err(CommandError::Usage(format!("{missing}: 'skein ps -a' lists containers"))),
+        (None, _) => {
+            let message =
+                format!("{}: 'skein ps -a' lists containers", missing.to_string().replace(&name, word));
+            Err(ClientError::Api { code: 404, message }.into())
+        }
     }
 }
 

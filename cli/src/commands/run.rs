@@ -2,7 +2,9 @@
 //!
 //! Decides what is shown until it runs, and which code the command ends with: the container's, or 125 where there is none.
 
+mod machine;
 mod pod;
+mod standing;
 mod values;
 
 use std::process::ExitCode;
@@ -11,15 +13,16 @@ use api::containers::CONTAINER;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::{CommandError, containers, exec, images, pods, words};
-use crate::client::{Client, Lines, escape, start};
+use crate::client::Client;
 use crate::output;
-pub use values::volume_name;
+pub use machine::chosen as machine;
+pub use standing::{Standing, Standings, is_lost, standing};
+pub use values::labels;
 
 /// Exit code where no container ran.
-const NOTHING_RAN: u8 = 125;
+pub const NOTHING_RAN: u8 = 125;
 /// Letters of a name that nobody chose.
 const SUFFIX: usize = 5;
 
@@ -54,6 +57,9 @@ pub struct Run {
         value_name = "PORTS"
     )]
     publish: Vec<String>,
+    /// A free port of the machine for each port that the image names.
+    #[arg(short = 'P', long)]
+    publish_all: bool,
     #[arg(
         help = "SOURCE:PATH[:ro], where the source is a path of the machine or a volume's name",
         short,
@@ -65,7 +71,7 @@ pub struct Run {
     mount: Vec<String>,
     #[arg(help = "A directory in memory: PATH[:size=64m]", long, value_name = "PATH")]
     tmpfs: Vec<String>,
-    /// no, on-failure, always or unless-stopped.
+    /// no, on-failure, on-failure:TRIES, always or unless-stopped.
     #[arg(long, default_value = "no", value_name = "POLICY")]
     restart: String,
     /// Start it on another machine when its own dies.
@@ -128,10 +134,9 @@ pub struct Run {
     /// Namespace of the pod.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
-    image: String,
-    /// The command and its arguments, in place of the image's.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
+    /// The image; then a command and its arguments, in place of the image's.
+    #[arg(required = true, trailing_var_arg = true, num_args = 1.., value_names = ["IMAGE", "COMMAND"])]
+    words: Vec<String>,
 }
 
 impl Run {
@@ -148,19 +153,12 @@ impl Run {
 
     async fn ran(&self, client: &Client) -> Result<ExitCode, CommandError> {
         let usage = CommandError::Usage;
-        if self.detach && self.rm && self.restart != "no" {
-            return Err(usage("--rm and --restart contradict each other".into()));
-        }
-        let cluster = client.get("/skein/v1/cluster").await?;
-        let here = cluster["node"].as_str().unwrap_or("");
-        let node = match self.node.as_deref() {
-            Some("any") => None,
-            Some(node) => Some(node),
-            None => Some(here),
-        };
+        self.check()?;
+        let node = machine::chosen(client, self.node.as_deref()).await?;
+        let node = node.as_deref();
         let name = match &self.name {
             Some(name) => name.clone(),
-            None => free_name(&self.image),
+            None => free_name(self.image()),
         };
         // One that has been removed leads nowhere; only relative paths need it.
         let directory = std::env::current_dir().unwrap_or_else(|_| "/".into()).to_string_lossy().into_owned();
@@ -173,11 +171,13 @@ impl Run {
                 Ok(text.lines().map(String::from).collect())
             },
             directory: &directory,
+            is_missing: &|path| self.node.is_none() && !std::path::Path::new(path).exists(),
         };
-        let (pod, named) = pod::pod(self, &around).map_err(usage)?;
-        images::ready(client, &self.image, &self.pull).await?;
+        let (mut pod, named) = pod::pod(self, &around).map_err(usage)?;
+        images::ready(client, self.image(), &self.pull).await?;
+        machine::publish(client, self, &mut pod).await?;
         for volume in named {
-            super::volume::make(client, &self.namespace, &volume).await?;
+            super::volume::ready(client, &self.namespace, &volume, node).await?;
         }
         let path = words::kind("pods")?.path(Some(&self.namespace));
         let made = client.ask(Method::POST, &path, "application/json", pod.to_string().into_bytes()).await;
@@ -188,71 +188,48 @@ impl Run {
             _ => error.into(),
         })?;
         made.warnings.iter().for_each(|warning| output::warn(warning));
-        let code = self.follow(client, &name, &made.value).await;
-        if code.is_err() || (self.rm && !self.detach) {
-            // It never ran, or has ended: whatever was wrong is told already.
-            let path =
-                format!("{}?gracePeriodSeconds=0", words::path(words::kind("pods")?, &self.namespace, &name));
-            let _ = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
-        }
-        code
+        self.follow(client, &made.value).await
     }
 
     /// Waits until it has begun; then leaves it, or stays until its end.
-    async fn follow(&self, client: &Client, name: &str, made: &Value) -> Result<ExitCode, CommandError> {
-        let mut standings = Standings::of(client, &self.namespace, name, made).await?;
-        loop {
-            match standings.next().await? {
-                Standing::Waiting => {}
-                Standing::Refused(why) => return Err(CommandError::Usage(why)),
-                Standing::Ended(code) if matches!(code, 126..=128) && standings.message().is_some() => {
-                    output::error(&standings.message().unwrap_or_default());
-                    return Ok(ExitCode::from(code));
-                }
-                _ if self.detach => {
-                    println!("{}", pods::id(made));
-                    return Ok(ExitCode::SUCCESS);
-                }
-                Standing::Running => {
-                    if !self.tty {
-                        hand_on_signals(client, &self.namespace, name);
-                    }
-                    let attached = exec::attach_to(client, &self.namespace, name, self.interactive, self.tty);
-                    match attached.await {
-                        // It ended before: its log has all.
-                        Err(error) if is_over(&error) => {}
-                        ended => return ended,
-                    }
-                }
-                Standing::Ended(code) => {
-                    let path = words::path(words::kind("pods")?, &self.namespace, name);
-                    output::write(&client.bytes(&format!("{path}/log")).await?);
-                    return Ok(ExitCode::from(code));
-                }
-            }
+    async fn follow(&self, client: &Client, made: &Value) -> Result<ExitCode, CommandError> {
+        let mut standings = Standings::of(client, made).await?;
+        if let Err(error) = standings.begun().await {
+            // Why it does not run matters more than a failure of this.
+            let _ = containers::delete(client, made).await;
+            let Some(code) = standings.cannot_run().map(|(code, _)| code) else { return Err(error) };
+            output::error(&error);
+            return Ok(ExitCode::from(code));
+        }
+        if self.detach {
+            println!("{}", pods::id(made));
+            return Ok(ExitCode::SUCCESS);
+        }
+        standings.attend(self.interactive).await
+    }
+
+    fn image(&self) -> &str {
+        self.words.first().map_or("", String::as_str)
+    }
+
+    fn command(&self) -> &[String] {
+        match self.words.as_slice() {
+            [_, dashes, rest @ ..] if dashes == "--" => rest,
+            [_, rest @ ..] | rest => rest,
         }
     }
-}
 
-/// Ctrl-C is for the container, which ends by it, or not; so is what else asks this command to end.
-fn hand_on_signals(client: &Client, namespace: &str, name: &str) {
-    let kinds =
-        [(SignalKind::interrupt(), "INT"), (SignalKind::terminate(), "TERM"), (SignalKind::hangup(), "HUP")];
-    for (kind, word) in kinds {
-        let Ok(mut signals) = signal(kind) else { continue };
-        let (client, namespace, name) = (client.clone(), namespace.to_string(), name.to_string());
-        start(async move {
-            while signals.recv().await.is_some() {
-                // One that has ended meanwhile needs no signal.
-                let _ = containers::tell(&client, &namespace, &name, &format!("kill?signal={word}")).await;
+    /// What is wrong whatever the cluster says.
+    fn check(&self) -> Result<(), CommandError> {
+        let wrong = match self.words.get(1) {
+            Some(word) if word == "--image" || word.starts_with("--image=") => {
+                "'run' is docker's here: 'skein run -d --name NAME IMAGE' does what kubectl's does"
             }
-        });
+            _ if self.rm && self.restart != "no" => "--rm and --restart contradict each other: leave one out",
+            _ => return exec::check_terminal(self.tty && self.interactive && !self.detach),
+        };
+        Err(CommandError::Usage(wrong.into()))
     }
-}
-
-fn is_over(error: &CommandError) -> bool {
-    matches!(error, CommandError::Client(error) if error.code() == Some(400))
-        || error.to_string().contains("not running")
 }
 
 /// The image's own name, and letters that make it unique.
@@ -267,94 +244,6 @@ fn free_name(image: &str) -> String {
     let plain = plain.trim_matches('-');
     let suffix = api::names::suffix(::agent::clock::random_u64(), SUFFIX);
     if plain.is_empty() { format!("container-{suffix}") } else { format!("{plain}-{suffix}") }
-}
-
-/// How a container stands.
-pub enum Standing {
-    Waiting,
-    /// It cannot begin, and says why.
-    Refused(String),
-    Running,
-    Ended(u8),
-}
-
-/// A pod with one container, as it changes.
-pub struct Standings {
-    lines: Lines,
-    pod: Value,
-    is_first: bool,
-}
-
-impl Standings {
-    pub async fn of(
-        client: &Client,
-        namespace: &str,
-        name: &str,
-        pod: &Value,
-    ) -> Result<Standings, CommandError> {
-        let revision = pod["metadata"]["resourceVersion"].as_str().unwrap_or("");
-        let path = format!(
-            "{}?watch=true&fieldSelector={}&resourceVersion={revision}",
-            words::kind("pods")?.path(Some(namespace)),
-            escape(&format!("metadata.name={name}"))
-        );
-        let lines = Lines::new(client.stream(&path, "application/json").await?);
-        Ok(Standings { lines, pod: pod.clone(), is_first: true })
-    }
-
-    pub async fn next(&mut self) -> Result<Standing, CommandError> {
-        if !std::mem::take(&mut self.is_first) {
-            let broke =
-                || CommandError::Usage("the agent does not tell any more how the container stands".into());
-            let event = self.lines.next().await.ok_or_else(broke)?;
-            if event["type"] == "DELETED" {
-                return Ok(Standing::Refused("somebody has removed the container".into()));
-            }
-            self.pod = event["object"].clone();
-        }
-        Ok(standing(&self.pod))
-    }
-
-    /// The number of the run that this is about.
-    pub fn run(&self) -> u32 {
-        let status = &self.pod["status"]["containerStatuses"][0];
-        status["restartCount"].as_u64().and_then(|count| u32::try_from(count).ok()).unwrap_or(0)
-    }
-
-    /// Why it could not be run.
-    fn message(&self) -> Option<String> {
-        let message = self.pod.pointer("/status/containerStatuses/0/state/terminated/message")?.as_str()?;
-        Some(message.into())
-    }
-}
-
-/// What goes on by itself is waited for.
-pub fn standing(pod: &Value) -> Standing {
-    let state = &pod["status"]["containerStatuses"][0]["state"];
-    let waiting = &state["waiting"];
-    let reason = waiting["reason"].as_str().unwrap_or("");
-    let unschedulable = pod["status"]["conditions"].as_array().into_iter().flatten().find(|condition| {
-        condition["type"] == "PodScheduled"
-            && condition["status"] == "False"
-            && condition["reason"] == "Unschedulable"
-    });
-    match () {
-        () if state["running"].is_object() => Standing::Running,
-        () if let Some(code) = state["terminated"]["exitCode"].as_i64() => {
-            Standing::Ended(u8::try_from(code).unwrap_or(255))
-        }
-        () if let Some(condition) = unschedulable => {
-            Standing::Refused(condition["message"].as_str().unwrap_or("no machine takes it").into())
-        }
-        () if pod["status"]["phase"] == "Failed" => {
-            Standing::Refused(pod["status"]["message"].as_str().unwrap_or("it was refused").into())
-        }
-        () if !matches!(reason, "" | "ContainerCreating" | "PodInitializing" | "CrashLoopBackOff") => {
-            let message = waiting["message"].as_str().unwrap_or("");
-            Standing::Refused(if message.is_empty() { reason.into() } else { message.into() })
-        }
-        () => Standing::Waiting,
-    }
 }
 
 /// The annotations by which `skein` knows what it made.

@@ -1,18 +1,31 @@
 //! `skein volume`: docker's volumes, which are claims underneath.
 //!
-//! Decides what a volume that nobody describes is like.
+//! Decides what a volume that nobody describes is like, and which are unused. It must not prune a claim that it has not made.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::containers::{NAME, VOLUME};
+use api::kinds::KINDS;
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::run::volume_name;
-use super::{CommandError, words};
-use crate::client::{Client, escape};
+use super::containers::filters::{Filters, has_label, is_named};
+use super::containers::{labels, names, outcome, show};
+use super::{CommandError, images, words};
+use crate::client::{Client, ClientError};
 use crate::output;
 
+const TABLE: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
+/// What the annotation of a volume says.
+const NAMED: &str = "named";
+const ANONYMOUS: &str = "anonymous";
 /// Volumes may fill their disk: this is only what a claim has to say.
 const SIZE: &str = "1Gi";
+/// How often it is asked whether a claim has gone, and the pause between.
+const LOOKS: usize = 250;
+const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Subcommand)]
 pub enum Volume {
@@ -20,6 +33,12 @@ pub enum Volume {
     Create {
         /// Its name; else one is made up.
         name: Option<String>,
+        /// KEY=VALUE
+        #[arg(long)]
+        label: Vec<String>,
+        /// There is one.
+        #[arg(short, long, value_parser = ["local"])]
+        driver: Option<String>,
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
@@ -29,6 +48,12 @@ pub enum Volume {
         /// Names alone.
         #[arg(short, long)]
         quiet: bool,
+        /// name=, label= or dangling=true; may be repeated.
+        #[arg(short, long)]
+        filter: Vec<String>,
+        /// For example '{{.Name}} {{.Mountpoint}}' or 'json'.
+        #[arg(long)]
+        format: Option<String>,
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
@@ -36,6 +61,9 @@ pub enum Volume {
     Inspect {
         #[arg(required = true)]
         names: Vec<String>,
+        /// For example '{{.Mountpoint}}'.
+        #[arg(short, long)]
+        format: Option<String>,
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
@@ -50,14 +78,17 @@ pub enum Volume {
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
-    /// Remove the volumes that no container uses.
+    /// Remove unused volumes that nobody has named. Claims made in other ways stay.
     Prune {
         /// Do not ask.
         #[arg(short, long)]
         force: bool,
-        /// Those with names, too: here all have one.
+        /// Those with names, too.
         #[arg(short, long)]
         all: bool,
+        /// label=KEY or label=KEY=VALUE.
+        #[arg(long)]
+        filter: Vec<String>,
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
@@ -67,120 +98,213 @@ fn claims(namespace: &str) -> Result<String, CommandError> {
     Ok(words::kind("persistentvolumeclaims")?.path(Some(namespace)))
 }
 
+fn path(namespace: &str, name: &str) -> Result<String, CommandError> {
+    Ok(format!("{}/{}", claims(namespace)?, names::of_object(name).map_err(CommandError::Usage)?))
+}
+
 /// Makes a volume unless there is one of this name.
-pub async fn make(client: &Client, namespace: &str, name: &str) -> Result<(), CommandError> {
+async fn make(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    sort: &str,
+    labels: &[String],
+) -> Result<(), CommandError> {
+    let [labels, mut annotations] = super::run::labels(labels);
+    annotations.extend([(VOLUME.into(), sort.into()), (NAME.into(), name.into())]);
+    let name = names::of_object(name).map_err(CommandError::Usage)?;
     let claim = json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": name, "labels": labels, "annotations": annotations},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": SIZE}}},
     });
-    let made = client
+    match client
         .ask(Method::POST, &claims(namespace)?, "application/json", claim.to_string().into_bytes())
-        .await;
-    match made {
+        .await
+    {
         Err(error) if error.code() != Some(409) => Err(error.into()),
         _ => Ok(()),
     }
 }
 
-/// The claims that pods name.
-async fn used(client: &Client, namespace: &str) -> Result<Vec<String>, CommandError> {
-    let pods = client.get(&words::kind("pods")?.path(Some(namespace))).await?;
-    let pods = pods["items"].as_array().into_iter().flatten();
-    let volumes = pods.filter_map(|pod| pod["spec"]["volumes"].as_array()).flatten();
-    let claims = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
-    Ok(claims.map(String::from).collect())
+/// Sees to it that a container on this machine can have a volume.
+pub async fn ready(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    node: Option<&str>,
+) -> Result<(), CommandError> {
+    make(client, namespace, name, NAMED, &[]).await?;
+    match (described_by(client, namespace, name).await?["Node"].as_str(), node) {
+        (Some(own), Some(node)) if !own.is_empty() && own != node => Err(CommandError::Usage(format!(
+            "volume {name} is on {own}: '--node {own}' runs the container there"
+        ))),
+        _ => Ok(()),
+    }
 }
 
-async fn remove(client: &Client, namespace: &str, name: &str) -> Result<(), CommandError> {
-    let path = format!("{}/{}", claims(namespace)?, escape(name));
+async fn found(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
+    match client.get(&path(namespace, name)?).await {
+        Err(error) if error.code() == Some(404) => {
+            let message = format!("no such volume: {name}; 'skein volume ls' lists those that there are");
+            Err(ClientError::Api { code: 404, message }.into())
+        }
+        claim => Ok(claim?),
+    }
+}
+
+/// A volume as docker shows it.
+pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
+    described(client, &found(client, namespace, name).await?).await
+}
+
+async fn described(client: &Client, claim: &Value) -> Result<Value, CommandError> {
+    let volume = match claim["spec"]["volumeName"].as_str() {
+        Some(name) => {
+            client.get(&words::path(words::kind("persistentvolumes")?, "", name)).await.unwrap_or_default()
+        }
+        None => Value::Null,
+    };
+    let spec = &volume["spec"];
+    let place = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
+    let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
+    let is_one =
+        rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
+    Ok(json!({
+        "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": place.unwrap_or(""),
+        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels(claim), "Options": null,
+        "Node": rule["values"][0].as_str().filter(|_| is_one).unwrap_or(""),
+    }))
+}
+
+/// The claims that pods and workloads name, each with one that does.
+struct Users(BTreeMap<String, String>);
+
+impl Users {
+    async fn of(client: &Client, namespace: &str) -> Result<Users, CommandError> {
+        let mut users = BTreeMap::new();
+        for kind in KINDS.iter().filter(|kind| images::HAVE_PODS.contains(&kind.kind)) {
+            for object in
+                client.get(&kind.path(Some(namespace))).await?["items"].as_array().into_iter().flatten()
+            {
+                let pods =
+                    [object, &object["spec"]["template"], &object["spec"]["jobTemplate"]["spec"]["template"]];
+                let volumes = pods.into_iter().filter_map(|pod| pod["spec"]["volumes"].as_array()).flatten();
+                let what = if super::run::is_container(object) { "container" } else { kind.singular };
+                for claim in
+                    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+                {
+                    users.entry(claim.into()).or_insert_with(|| format!("{what} {}", names::shown(object)));
+                }
+            }
+        }
+        Ok(Users(users))
+    }
+
+    fn one(&self, claim: &Value) -> Option<&String> {
+        self.0.get(claim["metadata"]["name"].as_str()?)
+    }
+
+    /// Whoever has made a claim in another way may come back for it, as a StatefulSet does.
+    fn is_dangling(&self, claim: &Value) -> bool {
+        claim["metadata"]["annotations"][VOLUME].is_string() && self.one(claim).is_none()
+    }
+}
+
+async fn listed(client: &Client, namespace: &str, filters: &[String]) -> Result<Vec<Value>, CommandError> {
+    let filters = Filters::parse(filters, &["name", "label", "dangling"])?;
+    let mut all = client.get(&claims(namespace)?).await?["items"].as_array().cloned().unwrap_or_default();
+    let users = Users::of(client, namespace).await?;
+    all.retain(|claim| {
+        filters.hold(|field, wanted| match field {
+            "name" => is_named(names::shown(claim), wanted),
+            "label" => has_label(&labels(claim), wanted),
+            _ if users.is_dangling(claim) => matches!(wanted, "true" | "1"),
+            _ => matches!(wanted, "false" | "0"),
+        })
+    });
+    Ok(all)
+}
+
+/// Removes a volume that nothing uses, and waits until its name is free.
+async fn remove(client: &Client, namespace: &str, name: &str, users: &Users) -> Result<(), CommandError> {
+    let (claim, path) = (found(client, namespace, name).await?, path(namespace, name)?);
+    if let Some(user) = users.one(&claim) {
+        return Err(CommandError::Usage(format!("volume {name} is in use by {user}: remove that first")));
+    }
     client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
+    for _ in 0..LOOKS {
+        if !client.get(&path).await.is_ok_and(|now| now["metadata"]["uid"] == claim["metadata"]["uid"]) {
+            break;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
     println!("{name}");
+    Ok(())
+}
+
+pub async fn prune(
+    client: &Client,
+    namespace: &str,
+    all: bool,
+    filters: &[String],
+) -> Result<(), CommandError> {
+    let (claims, users) = (listed(client, namespace, filters).await?, Users::of(client, namespace).await?);
+    let unused = claims.iter().filter(|claim| users.is_dangling(claim));
+    let (going, named): (Vec<_>, Vec<_>) =
+        unused.partition(|claim| all || claim["metadata"]["annotations"][VOLUME] == ANONYMOUS);
+    if !going.is_empty() {
+        println!("Deleted Volumes:");
+    }
+    for claim in going {
+        remove(client, namespace, names::shown(claim), &users).await?;
+    }
+    if !named.is_empty() {
+        eprintln!("Unused volumes with names stay: 'skein volume prune --all' removes them");
+    }
     Ok(())
 }
 
 impl Volume {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            Volume::Create { name, namespace } => {
-                let name = match name {
-                    Some(name) => volume_name(&name).map_err(CommandError::Usage)?,
-                    None => api::names::generate("volume-", ::agent::clock::random_u64()),
-                };
-                make(client, &namespace, &name).await?;
+            Volume::Create { name, label, driver: _, namespace } => {
+                let sort = if name.is_some() { NAMED } else { ANONYMOUS };
+                let name =
+                    name.unwrap_or_else(|| api::names::generate("volume-", ::agent::clock::random_u64()));
+                make(client, &namespace, &name, sort, &label).await?;
                 println!("{name}");
             }
-            Volume::Ls { quiet, namespace } => {
-                let list = client.get(&claims(&namespace)?).await?;
-                let names = list["items"].as_array().into_iter().flatten().map(|claim| {
-                    let text =
-                        |pointer| claim.pointer(pointer).and_then(Value::as_str).unwrap_or("").to_string();
-                    vec![
-                        text("/spec/storageClassName"),
-                        text("/metadata/name"),
-                        text("/metadata/annotations/volume.kubernetes.io~1selected-node"),
-                    ]
-                });
-                let rows: Vec<Vec<String>> = names.collect();
-                match quiet {
-                    true => rows.iter().for_each(|row| println!("{}", row[1])),
-                    false => output::print(&output::layout(
-                        &["DRIVER", "VOLUME NAME", "NODE"].map(String::from),
-                        &rows,
-                    )),
+            Volume::Ls { quiet, filter, format, namespace } => {
+                let mut rows = Vec::new();
+                for claim in listed(client, &namespace, &filter).await? {
+                    rows.push(described(client, &claim).await?);
                 }
+                let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
+                output::print(&images::titled(format, TABLE, &rows, &[("NAME", "VOLUME NAME")])?);
             }
-            Volume::Inspect { names, namespace } => {
-                let mut found = Vec::new();
-                for name in names {
-                    let claim = client.get(&format!("{}/{}", claims(&namespace)?, escape(&name))).await?;
-                    let volume = claim["spec"]["volumeName"].as_str().unwrap_or("");
-                    let volume = match volume.is_empty() {
-                        true => Value::Null,
-                        false => {
-                            client.get(&words::path(words::kind("persistentvolumes")?, "", volume)).await?
-                        }
-                    };
-                    let place = volume["spec"]["local"]["path"]
-                        .as_str()
-                        .or(volume["spec"]["hostPath"]["path"].as_str());
-                    found.push(json!({
-                        "Name": name, "Driver": claim["spec"]["storageClassName"], "Mountpoint": place.unwrap_or(""),
-                        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": claim["metadata"]["labels"],
-                        "Scope": "local",
-                    }));
-                }
-                output::print(&output::json(&json!(found)));
+            Volume::Inspect { names, format, namespace } => {
+                show(&names, format.as_deref(), async |name| described_by(client, &namespace, name).await)
+                    .await?;
             }
             Volume::Rm { names, force, namespace } => {
-                let used = used(client, &namespace).await?;
+                let (users, mut failures) = (Users::of(client, &namespace).await?, Vec::new());
                 for name in names {
-                    if used.contains(&name) {
-                        return Err(CommandError::Usage(format!(
-                            "volume {name} is in use: 'skein ps -a' shows by what, 'skein rm -f' removes that"
-                        )));
-                    }
-                    match remove(client, &namespace, &name).await {
+                    match remove(client, &namespace, &name, &users).await {
                         Err(CommandError::Client(error)) if force && error.code() == Some(404) => {}
-                        done => done?,
+                        done => failures.extend(done.err()),
                     }
                 }
+                outcome(failures)?;
             }
-            Volume::Prune { force, all: _, namespace } => {
-                if !force
-                    && !output::is_confirmed(
-                        "This will remove all volumes that no container uses, and what is in them.",
-                    )?
+            Volume::Prune { force, all, filter, namespace } => {
+                let which = if all { "" } else { " that nobody has named" };
+                if force
+                    || output::is_confirmed(&format!(
+                        "This will remove unused volumes{which}, with their data, on all machines."
+                    ))?
                 {
-                    return Ok(());
-                }
-                let (used, list) = (used(client, &namespace).await?, client.get(&claims(&namespace)?).await?);
-                // What a StatefulSet will ask for again belongs to it.
-                let is_free = |claim: &&Value| {
-                    let name = claim["metadata"]["name"].as_str().unwrap_or("");
-                    !used.iter().any(|used| used == name) && claim["metadata"]["labels"].is_null()
-                };
-                for claim in list["items"].as_array().into_iter().flatten().filter(is_free) {
-                    remove(client, &namespace, claim["metadata"]["name"].as_str().unwrap_or("")).await?;
+                    prune(client, &namespace, all, &filter).await?;
                 }
             }
         }

@@ -1,6 +1,10 @@
 //! Containers with docker's words, which are pods underneath.
 
-use crate::world::World;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use testbed::Kind;
+
+use crate::world::{World, app};
 
 fn sh(world: &World, host: usize, line: &str) -> String {
     world.run(host, &["sh", "-c", line])
@@ -38,7 +42,7 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
     assert!(sh(world, 0, "skein ps -a --filter name=kept").contains("Exited (137)"));
     sh(world, 1, &format!("skein start {}", &id[..12]));
     assert_eq!(sh(world, 0, "skein exec kept cat /count"), "x\nx\n", "it keeps its files");
-    sh(world, 0, "skein restart kept");
+    sh(world, 0, "skein restart -t 0 kept");
     assert_eq!(sh(world, 0, "skein exec kept cat /count"), "x\nx\nx\n");
     assert!(ends(world, "skein rm kept").1.contains("is running"));
     assert_eq!(sh(world, 0, "skein rm -f kept"), "kept\n");
@@ -65,4 +69,138 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
     assert_eq!(sh(world, 0, "skein run --rm -v things:/data small:1 cat /data/a"), "kept\n");
     assert!(sh(world, 0, "skein volume ls").contains("things"));
     sh(world, 0, "skein volume rm things");
+}
+
+/// Types lines in a namespace of its own.
+struct User<'a>(&'a World, &'a str);
+
+impl<'a> User<'a> {
+    fn new(world: &'a World, namespace: &'a str) -> User<'a> {
+        world.run(0, &["skein", "create", "namespace", namespace]);
+        User(world, namespace)
+    }
+
+    fn ends(&self, line: &str) -> (i32, String) {
+        ends(self.0, &line.replace("skein ", &format!("skein -n {} ", self.1)))
+    }
+
+    #[track_caller]
+    fn says(&self, line: &str) -> String {
+        let (code, said) = self.ends(line);
+        assert_eq!(code, 0, "{line}: {said}");
+        said
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, wanted: i32, words: &str) {
+        let (code, said) = self.ends(line);
+        assert!(code == wanted && said.contains(words), "{line}: {code}: {said}");
+    }
+}
+
+pub fn docker_s_words_and_output_pass_unchanged(world: &World) {
+    let user = User::new(world, "unchanged");
+    let short = "skein run --node host2 --name My_job small:1 sh -c 'echo -n out; echo err >&2'";
+    assert_eq!(user.says(&format!("{short} 2>/dev/null; echo .")), "out.");
+    assert_eq!(user.says("skein start -a My_job >/dev/null"), "err");
+    assert_eq!(user.says("skein ps -a --format '{{.Names}}'"), "My_job");
+    let line = r#"skein container run --rm -t --hostname a.b -e 'A=$$' small:1 sh -c 'echo $$ $A $0 $(hostname)' '$(A)'"#;
+    assert_eq!(user.says(line), "1 $$ $(A) a.b");
+    assert_eq!(user.says("echo one > /srv/one; skein run --rm -v /srv/one:/one small:1 cat /one"), "one");
+    user.says("skein run -dit --node host2 --name Shell small:1");
+    assert_eq!(user.says("skein exec -e A=b -w /tmp -u 5 Shell sh -c 'echo $A $PWD $(id -u)'"), "b /tmp 5");
+    assert_eq!(user.says("skein inspect -f '{{.Name}} {{.Config.Cmd}}' Shell"), "/Shell [sh]");
+    user.says("skein prune -f");
+    assert_eq!(user.says("skein rm -f Shell My_job"), "Shell");
+}
+
+pub fn docker_s_run_ends_with_the_reason_where_nothing_can_run(world: &World) {
+    let user = User::new(world, "refused");
+    user.fails("skein run --node typo small:1", 125, "skein node ls");
+    user.fails("skein run -d --restart always small:1 nope", 127, "nope");
+    user.fails("skein run -d -p 5000:80 small:1", 125, "in use by a program");
+    assert_eq!(user.says("skein ps -aq"), "");
+    user.says("skein run -d --name first -p 80 small:1 httpd -f -h /www");
+    let port = user
+        .says(r#"skein inspect -f '{{(index (index .NetworkSettings.Ports "80/tcp") 0).HostPort}}' first"#);
+    let second = format!("skein run -d --name second -p {port}:80 small:1 sleep 1000");
+    user.fails(&second, 125, "belongs to first");
+    user.says(&format!("skein kill first && {second}"));
+    user.fails("skein start first", 1, "belongs to second");
+    user.says("skein rm -f second && skein start first");
+    world.until("the port is its own again", || user.ends(&format!("curl -s localhost:{port}")).1 == "hello");
+    user.says("skein rm -f first");
+}
+
+pub fn docker_s_restarts_and_stops_come_to_an_end(world: &World) {
+    let user = User::new(world, "ending");
+    user.says("skein run -d --name tries --restart on-failure:2 small:1 false");
+    assert_eq!(user.says("skein wait tries; skein inspect -f '{{.RestartCount}}' tries"), "1\n2");
+    user.says("skein run -d --rm --name deaf --stop-timeout 1000 small:1 sleep 1000");
+    user.says("skein restart -t 0 deaf");
+    user.says("skein stop deaf & until skein get pod deaf -o json | grep -q /stopped; do :; done; skein kill deaf; wait");
+    assert_eq!(user.says("skein rm tries; skein ps -aq"), "tries");
+}
+
+pub fn docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims(world: &World) {
+    let user = User::new(world, "filled");
+    let line =
+        "skein run --rm -v My_site:/www -v /bin small:1 sh -c 'ls -ld /www; echo more >> /www/index.html'";
+    assert!(user.says(line).starts_with("drwxr-xr-x"));
+    assert_eq!(user.says("skein run --rm -v My_site:/www small:1 cat /www/index.html"), "hello\nmore");
+    user.fails("skein run --rm --node host2 -v My_site:/www small:1", 125, "--node host1");
+    let metadata = json!({"name": "claimed", "namespace": "filled"});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    world.apply(
+        0,
+        &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
+    );
+    let mut resting = app("resting", 0);
+    resting["metadata"]["namespace"] = json!("filled");
+    resting["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "v", "persistentVolumeClaim": {"claimName": "wanted"}}]);
+    world.apply(0, &resting);
+    user.says("skein volume create wanted && skein volume create && skein volume prune -f");
+    assert_eq!(user.says("skein volume ls -q"), "claimed\nMy_site\nwanted");
+    assert_eq!(user.says("skein volume prune -af"), "Deleted Volumes:\nMy_site");
+    user.fails("skein volume rm wanted", 1, "resting");
+}
+
+#[test]
+fn containers_outlast_their_agent_and_move_or_wait_when_their_machine_dies() {
+    let world = &World::of(3, "containers");
+    let user = User::new(world, "lasting");
+    for (name, flags) in [
+        ("moves", "--restart always --reschedule"),
+        ("waits", "--restart always"),
+        ("rests", "--restart always"),
+        ("ends", ""),
+    ] {
+        user.says(&format!(
+            "skein run -d --node host3 --name {name} {flags} small:1 sh -c 'echo x >> /count; sleep 1000'"
+        ));
+    }
+    user.says("skein restart -t 0 moves && skein kill rests");
+    let attached = "skein run --rm --node host3 --name seen small:1 sh -c 'echo begun; until test -e /end; do sleep 0.1; done; exit 5'";
+    user.says(&format!("({attached}; echo code $?) > /srv/seen 2>&1 & touch /srv/seen"));
+    world.until("its output is seen", || user.says("cat /srv/seen") == "begun");
+    for host in [world.host(2), world.host(0)] {
+        host.stop_agent(Signal::SIGTERM).unwrap();
+        host.start_agent().unwrap();
+        world.until("the agent is back", || user.ends("skein exec seen true").0 == 0);
+    }
+    user.ends("skein exec seen touch /end");
+    world.until("run has ended", || user.says("cat /srv/seen").contains("code"));
+    user.says("cat /srv/seen; grep -q 'code 5' /srv/seen");
+
+    let states = || user.ends("skein inspect -f '{{.State.Status}}' moves waits rests ends | xargs").1;
+    world.host(2).kill(Kind::Silent).unwrap();
+    world.until("one has moved", || states() == "running unknown exited unknown");
+    user.fails("skein start rests", 1, "host3, which is not ready");
+    world.host(2).boot().unwrap();
+    world.host(2).start_agent().unwrap();
+    world.until("the machine is back", || states() == "running running exited exited");
+    world.until("it starts containers", || user.ends("skein start rests ends").0 == 0);
+    let counts = "for name in moves waits rests ends; do skein exec $name cat /count | wc -l; done | xargs";
+    world.until("those that stayed have their files", || user.ends(counts).1 == "1 2 2 2");
 }

@@ -94,6 +94,16 @@ pub fn id(digest: &str, is_whole: bool) -> String {
 
 /// Rows as `--format` wants them; `usual` is the table that is shown without it.
 pub fn formatted(format: &str, usual: &str, rows: &[Value]) -> Result<String, CommandError> {
+    titled(format, usual, rows, &[("CREATED SINCE", "CREATED")])
+}
+
+/// The same, with other titles in place of some that the fields give.
+pub fn titled(
+    format: &str,
+    usual: &str,
+    rows: &[Value],
+    titles: &[(&str, &str)],
+) -> Result<String, CommandError> {
     let format = if format == "table" { usual } else { format };
     if format == "json" {
         return Ok(rows.iter().map(|row| format!("{row}\n")).collect());
@@ -107,7 +117,7 @@ pub fn formatted(format: &str, usual: &str, rows: &[Value]) -> Result<String, Co
     if !is_table {
         return Ok(lines.iter().map(|line| format!("{line}\n")).collect());
     }
-    lines.insert(0, template.titles().replace("CREATED SINCE", "CREATED"));
+    lines.insert(0, titles.iter().fold(template.titles(), |line, (given, own)| line.replace(given, own)));
     Ok(aligned(&lines))
 }
 

@@ -21,10 +21,10 @@ use crate::output;
 pub struct Prune {
     /// All images that no pod and no workload uses, and not only those without a tag.
     #[arg(short, long)]
-    all: bool,
+    pub all: bool,
     /// Do not ask.
     #[arg(short, long)]
-    force: bool,
+    pub force: bool,
 }
 
 impl Prune {
@@ -59,7 +59,7 @@ impl Prune {
 }
 
 /// Kinds whose objects name images.
-const HAVE_PODS: [&str; 7] =
+pub const HAVE_PODS: [&str; 7] =
     ["Pod", "Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 
 /// Collects every `image` of containers, wherever a document has them.

@@ -41,8 +41,11 @@ pub struct Push {
 
 impl Pull {
     /// With its progress on standard error, for standard output is somebody else's.
-    pub fn quietly(name: &str) -> Pull {
-        Pull { names: vec![name.into()], quiet: true }
+    pub async fn silently(client: &Client, name: &str) -> Result<(), CommandError> {
+        let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
+        follow(client, &path, logins(client, &full(name)?).await?, &mut Layers::new(PULL, true))
+            .await
+            .map(drop)
     }
 
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {

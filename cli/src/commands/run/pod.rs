@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use api::containers::{ATTACHED, CONTAINER, REMOVE, RESCHEDULE, USER};
+use api::containers::{ATTACHED, CONTAINER, FILLED, HOSTNAME, NAME, REMOVE, RESCHEDULE, RETRIES, USER};
+use api::names::is_label;
 use serde_json::{Map, Value, json};
 
 use super::Run;
 use super::values::{self, Mount, Port, Source};
+use crate::commands::containers::names;
 
 /// What is not in the flags.
 pub struct Around<'a> {
@@ -20,22 +22,26 @@ pub struct Around<'a> {
     /// The lines of a file.
     pub lines: &'a dyn Fn(&str) -> Result<Vec<String>, String>,
     pub directory: &'a str,
+    /// Whether the container's machine is known to lack a path.
+    pub is_missing: &'a dyn Fn(&str) -> bool,
 }
 
 /// The pod, and the names of the volumes that it uses.
 pub fn pod(run: &Run, around: &Around<'_>) -> Result<(Value, Vec<String>), String> {
-    let (volumes, mounts, named) = volumes(run, around.directory)?;
+    let Volumes { volumes, mounts, named, filled } = volumes(run, around)?;
+    let name = names::of_object(around.name)?;
+    let command: Vec<String> = run.command().iter().map(|word| literal(word)).collect();
     let mut container = json!({
-        "name": around.name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).replace('.', "-"),
-        "image": run.image, "env": environment(run, around)?, "volumeMounts": mounts,
+        "name": name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).replace('.', "-"),
+        "image": run.image(), "env": environment(run, around)?, "volumeMounts": mounts,
         "ports": ports(run)?, "resources": resources(run)?, "securityContext": security(run)?,
         "imagePullPolicy": pull_policy(run)?,
     });
     match &run.entrypoint {
         // An entry point takes the image's command away, too.
-        Some(entry) if entry.is_empty() => container["command"] = json!(run.command),
-        Some(entry) => container["command"] = json!([std::slice::from_ref(entry), &run.command].concat()),
-        None if !run.command.is_empty() => container["args"] = json!(run.command),
+        Some(entry) if entry.is_empty() => container["command"] = json!(command),
+        Some(entry) => container["command"] = json!([vec![literal(entry)], command].concat()),
+        None if !command.is_empty() => container["args"] = json!(command),
         None => {}
     }
     if let Some(directory) = &run.workdir {
@@ -54,17 +60,23 @@ pub fn pod(run: &Run, around: &Around<'_>) -> Result<(Value, Vec<String>), Strin
             annotations.insert(name, "true".into());
         }
     }
-    if let Some(user) = run.user.as_ref().filter(|user| numbers(user).is_none()) {
-        annotations.insert(USER, user.clone());
-    }
+    let (policy, retries) = values::restart(&run.restart)?;
+    let texts = [
+        (USER, run.user.clone().filter(|user| numbers(user).is_none())),
+        (NAME, (name != around.name).then(|| around.name.into())),
+        (HOSTNAME, run.hostname.as_deref().filter(|name| !is_label(name)).map(values::hostname).transpose()?),
+        (RETRIES, retries.map(|count| count.to_string())),
+        (FILLED, (!filled.is_empty()).then(|| filled.join(","))),
+    ];
+    annotations.extend(texts.into_iter().filter_map(|(name, text)| Some((name, text?))));
     let mut spec = json!({
-        "containers": [container], "volumes": volumes, "restartPolicy": values::restart(&run.restart)?,
+        "containers": [container], "volumes": volumes, "restartPolicy": policy,
         "terminationGracePeriodSeconds": run.stop_timeout, "automountServiceAccountToken": false,
         "enableServiceLinks": false,
     });
     let optional = [
         ("nodeName", around.node.map(|node| json!(node))),
-        ("hostname", run.hostname.as_ref().map(|name| json!(name))),
+        ("hostname", run.hostname.as_ref().filter(|name| is_label(name)).map(|name| json!(name))),
         ("shareProcessNamespace", run.init.then_some(json!(true))),
         ("hostNetwork", (run.network.as_deref() == Some("host")).then_some(json!(true))),
         ("hostPID", (run.pid.as_deref() == Some("host")).then_some(json!(true))),
@@ -79,8 +91,13 @@ pub fn pod(run: &Run, around: &Around<'_>) -> Result<(Value, Vec<String>), Strin
     let [labels, others] = values::labels(&run.label);
     let mut all = json!(annotations);
     others.into_iter().for_each(|(name, text)| all[name] = json!(text));
-    let metadata = json!({"name": around.name, "labels": labels, "annotations": all});
+    let metadata = json!({"name": name, "labels": labels, "annotations": all});
     Ok((json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}), named))
+}
+
+/// A pod makes `$` of `$$`, and a variable of `$(NAME)`: here text is text.
+fn literal(text: &str) -> String {
+    text.replace('$', "$$")
 }
 
 /// User and group, where both are numbers.
@@ -178,9 +195,7 @@ fn environment(run: &Run, around: &Around<'_>) -> Result<Value, String> {
         variables.retain(|(known, _)| *known != name);
         variables.extend(value.map(|value| (name, value)));
     }
-    // A pod would put variables in the place of $(NAME): here text is text.
-    let variables =
-        variables.iter().map(|(name, value)| json!({"name": name, "value": value.replace("$(", "$$(")}));
+    let variables = variables.iter().map(|(name, value)| json!({"name": name, "value": literal(value)}));
     Ok(variables.collect())
 }
 
@@ -201,9 +216,18 @@ fn ports(run: &Run) -> Result<Value, String> {
     Ok(json!(all))
 }
 
-type Volumes = (Vec<Value>, Vec<Value>, Vec<String>);
+#[derive(Default)]
+struct Volumes {
+    volumes: Vec<Value>,
+    mounts: Vec<Value>,
+    /// As people call them.
+    named: Vec<String>,
+    /// Those that begin with the image's files, as the pod calls them.
+    filled: Vec<String>,
+}
 
-fn volumes(run: &Run, directory: &str) -> Result<Volumes, String> {
+fn volumes(run: &Run, around: &Around<'_>) -> Result<Volumes, String> {
+    let directory = around.directory;
     let mut all: Vec<Mount> = Vec::new();
     for text in &run.volume {
         all.push(values::volume(text, directory)?);
@@ -214,16 +238,27 @@ fn volumes(run: &Run, directory: &str) -> Result<Volumes, String> {
     for text in &run.tmpfs {
         all.push(values::tmpfs(text)?);
     }
-    let (mut volumes, mut mounts, mut named) = (Vec::new(), Vec::new(), Vec::new());
-    for (number, Mount { source, target, read_only }) in all.into_iter().enumerate() {
+    let mut made = Volumes::default();
+    for (number, Mount { source, target, read_only, no_copy }) in all.into_iter().enumerate() {
         let name = format!("v{number}");
+        if !no_copy && matches!(source, Source::Named(_) | Source::Anonymous) {
+            made.filled.push(name.clone());
+        }
         let mut volume = match source {
-            Source::Host { path, must_exist } => {
-                json!({"hostPath": {"path": path, "type": if must_exist { "" } else { "DirectoryOrCreate" }}})
+            Source::Host { path, must_exist: true } if (around.is_missing)(&path) => {
+                return Err(format!(
+                    "--mount: {path} does not exist; make it, or write -v, which makes a directory"
+                ));
+            }
+            Source::Host { path, .. } => json!({"hostPath": {"path": path}}),
+            Source::Named(name) if run.reschedule => {
+                return Err(format!(
+                    "volume {name} stays on one machine, so its container cannot move: leave --reschedule out"
+                ));
             }
             Source::Named(name) => {
-                let volume = json!({"persistentVolumeClaim": {"claimName": name}});
-                named.push(name);
+                let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
+                made.named.push(name);
                 volume
             }
             Source::Anonymous => json!({"emptyDir": {}}),
@@ -233,8 +268,8 @@ fn volumes(run: &Run, directory: &str) -> Result<Volumes, String> {
             },
         };
         volume["name"] = json!(name);
-        volumes.push(volume);
-        mounts.push(json!({"name": name, "mountPath": target, "readOnly": read_only}));
+        made.volumes.push(volume);
+        made.mounts.push(json!({"name": name, "mountPath": target, "readOnly": read_only}));
     }
-    Ok((volumes, mounts, named))
+    Ok(made)
 }

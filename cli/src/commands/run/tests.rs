@@ -24,6 +24,7 @@ fn made(line: &str) -> Result<(Value, Vec<String>), String> {
             _ => Err(format!("{file}: not there")),
         },
         directory: "/home",
+        is_missing: &|path| path == "/none",
     };
     pod::pod(&parsed(line), &around)
 }
@@ -72,6 +73,13 @@ fn an_entry_point_takes_the_images_command_away() {
 }
 
 #[test]
+fn all_behind_the_image_is_the_containers() {
+    for line in ["redis --name a -v --help", "redis -- --name a -v --help"] {
+        assert_eq!(parsed(line).command(), ["--name", "a", "-v", "--help"]);
+    }
+}
+
+#[test]
 fn a_wrong_flag_says_what_is_right() {
     for (line, words) in [
         ("-p 80:x nginx", "8080:80"),
@@ -80,7 +88,10 @@ fn a_wrong_flag_says_what_is_right() {
         ("--cpus 0 nginx", "more than 0"),
         ("--env-file none nginx", "not there"),
         ("--pull often nginx", "always, missing and never"),
-        ("-v My:/a nginx", "a path begins with"),
+        ("-v my/data:/a nginx", "a path begins with"),
+        ("--restart always:3 nginx", "on-failure:3"),
+        ("--mount type=bind,src=/none,dst=/a nginx", "does not exist"),
+        ("--reschedule -v data:/a nginx", "cannot move"),
     ] {
         let said = made(line).unwrap_err();
         assert!(said.contains(words), "{line}: {said}");

@@ -7,6 +7,8 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use crate::commands::containers::names;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
     pub address: Option<String>,
@@ -28,6 +30,8 @@ pub struct Mount {
     pub source: Source,
     pub target: String,
     pub read_only: bool,
+    /// An empty volume stays so, whatever the image has there.
+    pub no_copy: bool,
 }
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range.
@@ -58,18 +62,15 @@ pub fn ports(text: &str) -> Result<Vec<Port>, String> {
     if address.is_some_and(|address| address.parse::<std::net::IpAddr>().is_err()) {
         return Err(wrong());
     }
-    // No port of the host, or none with a number: docker picks one. Here it is the container's.
-    let host = match host.filter(|host| !host.is_empty()) {
-        Some(host) => range(host).ok_or_else(wrong)?,
-        None => container,
-    };
+    let named = host.filter(|host| !host.is_empty()).map(|host| range(host).ok_or_else(wrong)).transpose()?;
+    let host = named.unwrap_or(container);
     if host.1 - host.0 != container.1 - container.0 {
         return Err(format!("-p {text:?}: the two ranges have different lengths"));
     }
     let pairs = (host.0..=host.1).zip(container.0..=container.1);
     let port = |(host, container)| Port {
         address: address.map(String::from),
-        host: Some(host),
+        host: named.map(|_| host),
         container,
         protocol,
     };
@@ -109,7 +110,12 @@ pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
     if let Some(unknown) = options.iter().find(|option| !known.contains(option)) {
         return Err(format!("-v {text:?}: the option {unknown:?} is not known; ro and rw are"));
     }
-    Ok(Mount { source, target: target_path(target)?, read_only: options.contains(&"ro") })
+    Ok(Mount {
+        source,
+        target: target_path(target)?,
+        read_only: options.contains(&"ro"),
+        no_copy: options.contains(&"nocopy"),
+    })
 }
 
 /// `type=bind,source=/a,target=/b,readonly`
@@ -133,8 +139,13 @@ pub fn mount(text: &str, directory: &str) -> Result<Mount, String> {
             return Err(format!("--mount {text:?}: {other:?} is not known; bind, volume and tmpfs are"));
         }
     };
-    let read_only = first(&["readonly", "ro"]).is_some_and(|value| matches!(value, "true" | "1"));
-    Ok(Mount { source, target: target_path(target)?, read_only })
+    let is = |names: &[&str]| first(names).is_some_and(|value| matches!(value, "true" | "1"));
+    Ok(Mount {
+        source,
+        target: target_path(target)?,
+        read_only: is(&["readonly", "ro"]),
+        no_copy: is(&["volume-nocopy"]),
+    })
 }
 
 /// `/PATH[:OPTIONS]`
@@ -146,6 +157,7 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
         source,
         target: target_path(target)?,
         read_only: options.split(',').any(|option| option == "ro"),
+        no_copy: true,
     })
 }
 
@@ -158,13 +170,14 @@ fn target_path(path: &str) -> Result<String, String> {
     }
 }
 
-/// Names of volumes are those of claims.
-pub fn volume_name(name: &str) -> Result<String, String> {
-    match api::names::problem(api::names::NameForm::Subdomain, name) {
-        None => Ok(name.into()),
-        Some(_) => Err(format!(
-            "{name:?} cannot be a volume's name: lower case letters, digits, '-' and '.' are allowed; a path begins with / or ./"
-        )),
+fn volume_name(name: &str) -> Result<String, String> {
+    names::of_object(name).map(|_| name.into()).map_err(|why| format!("{why}; a path begins with / or ./"))
+}
+
+pub fn hostname(name: &str) -> Result<String, String> {
+    match names::of_object(name) {
+        Ok(_) if name.len() < 64 => Ok(name.into()),
+        _ => Err(format!("--hostname {name:?}: write at most 63 letters, digits, '_', '.' and '-'")),
     }
 }
 
@@ -197,13 +210,18 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     if number > 0.0 && count.is_finite() { Ok(count as u64) } else { Err(wrong()) }
 }
 
-/// The policy of a pod that does the same.
-pub fn restart(text: &str) -> Result<&'static str, String> {
-    match text.split_once(':').map_or(text, |(policy, _)| policy) {
-        "no" | "" => Ok("Never"),
-        "on-failure" => Ok("OnFailure"),
-        "always" | "unless-stopped" => Ok("Always"),
-        _ => Err(format!("--restart {text:?}: no, on-failure, always and unless-stopped are known")),
+/// The policy of a pod that does the same, and how often at most.
+pub fn restart(text: &str) -> Result<(&'static str, Option<u32>), String> {
+    match text {
+        "no" | "" => Ok(("Never", None)),
+        "on-failure" | "on-failure:0" => Ok(("OnFailure", None)),
+        "always" | "unless-stopped" => Ok(("Always", None)),
+        _ if let Some(Ok(count)) = text.strip_prefix("on-failure:").map(str::parse) => {
+            Ok(("OnFailure", Some(count)))
+        }
+        _ => Err(format!(
+            "--restart {text:?}: no, on-failure, on-failure:3, always and unless-stopped are known"
+        )),
     }
 }
 
@@ -237,17 +255,17 @@ mod tests {
     use super::*;
 
     fn port(address: Option<&str>, host: u16, container: u16, protocol: &'static str) -> Port {
-        Port { address: address.map(String::from), host: Some(host), container, protocol }
+        Port { address: address.map(String::from), host: (host > 0).then_some(host), container, protocol }
     }
 
     #[test]
     fn ports_are_written_as_with_docker() {
         for (text, wanted) in [
             ("8080:80", vec![port(None, 8080, 80, "TCP")]),
-            ("80", vec![port(None, 80, 80, "TCP")]),
+            ("80", vec![port(None, 0, 80, "TCP")]),
             ("127.0.0.1:8080:80", vec![port(Some("127.0.0.1"), 8080, 80, "TCP")]),
             ("[::1]:8080:80", vec![port(Some("::1"), 8080, 80, "TCP")]),
-            ("127.0.0.1::80", vec![port(Some("127.0.0.1"), 80, 80, "TCP")]),
+            ("127.0.0.1::80", vec![port(Some("127.0.0.1"), 0, 80, "TCP")]),
             ("53:53/udp", vec![port(None, 53, 53, "UDP")]),
             ("90-91:80-81", vec![port(None, 90, 80, "TCP"), port(None, 91, 81, "TCP")]),
         ] {
@@ -270,7 +288,7 @@ mod tests {
         ] {
             assert_eq!(
                 volume(text, "/home"),
-                Ok(Mount { source, target: target.into(), read_only }),
+                Ok(Mount { source, target: target.into(), read_only, no_copy: false }),
                 "{text}"
             );
         }

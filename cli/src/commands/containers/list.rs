@@ -1,0 +1,245 @@
+//! `skein ps`.
+//!
+//! Decides how containers and their states read, and what filters mean.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::filters::{Filters, has_label, is_named};
+use super::inspect::{command, image_of, labels};
+use super::{SHORT, names};
+use crate::client::Client;
+use crate::commands::run::is_lost;
+use crate::commands::{CommandError, images, pods, words};
+use crate::output;
+
+const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
+
+#[derive(Debug, Args)]
+pub struct Ps {
+    /// Also those that have ended.
+    #[arg(short, long)]
+    all: bool,
+    /// Ids alone.
+    #[arg(short, long)]
+    quiet: bool,
+    #[arg(long)]
+    no_trunc: bool,
+    /// The newest.
+    #[arg(short, long)]
+    latest: bool,
+    /// name=, id=, status=, exited=, ancestor=, label=, volume= or node=; may be repeated.
+    #[arg(short, long)]
+    filter: Vec<String>,
+    /// For example '{{.Names}}', 'table {{.ID}}\t{{.Status}}' or 'json'.
+    #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
+    format: Option<String>,
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+    /// Of all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+}
+
+impl Ps {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
+        let list = client.get(&words::kind("pods")?.path(namespace)).await?;
+        let now = ::agent::clock::wall();
+        let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
+        pods.sort_by_key(|pod| {
+            let revision =
+                pod["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse::<u64>().ok());
+            std::cmp::Reverse((pod["metadata"]["creationTimestamp"].as_str(), revision))
+        });
+        let filters = Filters::parse(
+            &self.filter,
+            &["name", "id", "status", "exited", "ancestor", "label", "volume", "node"],
+        )?;
+        let mut known = BTreeMap::new();
+        for spec in pods.iter().filter_map(|pod| pod["spec"]["containers"].as_array()).flatten() {
+            if let Some(image) =
+                spec["image"].as_str().filter(|image| !self.quiet && !known.contains_key(image))
+            {
+                known.insert(image, image_of(client, spec).await);
+            }
+        }
+        let rows = pods.iter().flat_map(|pod| {
+            let rows = rows(pod, &known, now, self.no_trunc).into_iter();
+            rows.filter(|row| filters.hold(|field, wanted| matches(pod, row, field, wanted)))
+        });
+        let mut rows: Vec<Value> = rows.collect();
+        let states_asked = self.filter.iter().any(|filter| filter.starts_with("status="));
+        if !self.all && !self.latest && !states_asked {
+            rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
+        }
+        if self.latest {
+            rows.truncate(1);
+        }
+        if self.quiet {
+            rows.iter().for_each(|row| println!("{}", row["ID"].as_str().unwrap_or("")));
+            return Ok(());
+        }
+        let titles = [("IMAGE ID", "CONTAINER ID"), ("RUNNING FOR", "CREATED")];
+        output::print(&images::titled(self.format.as_deref().unwrap_or(TABLE), TABLE, &rows, &titles)?);
+        Ok(())
+    }
+}
+
+fn matches(pod: &Value, row: &Value, field: &str, wanted: &str) -> bool {
+    let text = |field: &str| row[field].as_str().unwrap_or("");
+    match field {
+        "name" => is_named(text("Names"), wanted),
+        "id" => pods::id(pod).starts_with(wanted),
+        "status" => text("State") == wanted,
+        "exited" => text("Status").starts_with(&format!("Exited ({wanted})")),
+        "ancestor" => {
+            text("Image") == images::short_name(wanted) || text("Image").starts_with(&format!("{wanted}:"))
+        }
+        "label" => has_label(&labels(pod), wanted),
+        "volume" => text("Mounts")
+            .split(',')
+            .any(|name| name == wanted || names::of_object(wanted).as_deref() == Ok(name)),
+        _ => text("Node") == wanted,
+    }
+}
+
+/// How long ago, in docker's words.
+fn age(time: Option<&str>, now: Timestamp) -> String {
+    let then = time.and_then(|time| time.parse::<Timestamp>().ok()).unwrap_or(now);
+    let seconds = now.as_second() - then.as_second();
+    match (seconds, (seconds + 1800) / 3600) {
+        (..1, _) => "Less than a second".into(),
+        (1, _) => "1 second".into(),
+        (2..60, _) => format!("{seconds} seconds"),
+        (60..120, _) => "About a minute".into(),
+        (120..3600, _) => format!("{} minutes", seconds / 60),
+        (_, 1) => "About an hour".into(),
+        (_, hours @ 2..48) => format!("{hours} hours"),
+        (_, hours @ 48..336) => format!("{} days", hours / 24),
+        (_, hours @ 336..1440) => format!("{} weeks", hours / 168),
+        (_, hours) => format!("{} months", hours / 720),
+    }
+}
+
+/// A row for each container of a pod. `known` is what images say of themselves.
+fn rows(pod: &Value, known: &BTreeMap<&str, Value>, now: Timestamp, whole: bool) -> Vec<Value> {
+    let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+    let id = pods::id(pod);
+    let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
+    let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    let mounts: Vec<&str> = volumes
+        .filter_map(|one| {
+            one["persistentVolumeClaim"]["claimName"].as_str().or(one["hostPath"]["path"].as_str())
+        })
+        .collect();
+    let row = |spec: &Value| {
+        let name = spec["name"].as_str().unwrap_or("");
+        let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+        let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
+        let (state, words) = state(pod, &status, now);
+        let image = known.get(spec["image"].as_str().unwrap_or("")).unwrap_or(&Value::Null);
+        let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
+        let command = if whole || command.chars().count() <= 20 {
+            command
+        } else {
+            command.chars().take(19).chain(['…']).collect()
+        };
+        let labels = labels(pod).into_iter();
+        let labels: Vec<String> =
+            labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
+        json!({
+            "ID": if whole { id.as_str() } else { &id[..SHORT.min(id.len())] },
+            "Image": images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
+            "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
+            "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": words,
+            "Ports": if state == "running" { ports(spec).join(", ") } else { String::new() },
+            "Mounts": mounts.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
+            "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::shown(pod).into() },
+            "Namespace": text("/metadata/namespace"),
+        })
+    };
+    specs.iter().map(row).collect()
+}
+
+/// Docker's word for a container's state, and how it is told.
+pub fn state(pod: &Value, status: &Value, now: Timestamp) -> (&'static str, String) {
+    let since = |time: &Value| age(time.as_str(), now);
+    let state = &status["state"];
+    if let Some(code) = state["terminated"]["exitCode"].as_i64() {
+        return ("exited", format!("Exited ({code}) {} ago", since(&state["terminated"]["finishedAt"])));
+    }
+    if is_lost(pod) {
+        return ("unknown", "Unknown: its machine does not answer".into());
+    }
+    if state["running"].is_object() {
+        let health =
+            match (pod["spec"]["containers"][0]["readinessProbe"].is_object(), status["ready"] == true) {
+                (false, _) => "",
+                (true, true) => " (healthy)",
+                (true, false) => " (unhealthy)",
+            };
+        return ("running", format!("Up {}{health}", since(&state["running"]["startedAt"])));
+    }
+    let reason = state["waiting"]["reason"].as_str().unwrap_or("Created");
+    match status["lastState"]["terminated"]["exitCode"].as_i64() {
+        Some(code) => (
+            "restarting",
+            format!("Restarting ({code}) {} ago", since(&status["lastState"]["terminated"]["finishedAt"])),
+        ),
+        None if matches!(reason, "ContainerCreating" | "PodInitializing" | "Created") => {
+            ("created", "Created".into())
+        }
+        None => ("created", format!("Created: {reason}")),
+    }
+}
+
+/// `0.0.0.0:8080->80/tcp`
+pub fn ports(container: &Value) -> Vec<String> {
+    let ports = container["ports"].as_array().into_iter().flatten().map(|port| {
+        let inner = format!(
+            "{}/{}",
+            port["containerPort"],
+            port["protocol"].as_str().unwrap_or("TCP").to_lowercase()
+        );
+        match port["hostPort"].as_u64() {
+            Some(host) => format!("{}:{host}->{inner}", port["hostIP"].as_str().unwrap_or("0.0.0.0")),
+            None => inner,
+        }
+    });
+    ports.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_reads_as_with_docker() {
+        let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
+        let pod = |state: Value| {
+            json!({
+                "metadata": {"name": "web", "uid": "0a1b2c3d-4e5f-6071-8293-a4b5c6d7e8f9", "creationTimestamp": "2026-01-01T00:00:00Z"},
+                "spec": {"nodeName": "host1", "containers": [{"name": "web", "image": "nginx", "args": ["sleep", "9"],
+                    "ports": [{"containerPort": 80, "hostPort": 8080, "protocol": "TCP"}]}]},
+                "status": {"containerStatuses": [{"name": "web", "state": state}]},
+            })
+        };
+        let row = &rows(
+            &pod(json!({"running": {"startedAt": "2026-01-01T00:05:00Z"}})),
+            &BTreeMap::new(),
+            now,
+            false,
+        )[0];
+        assert_eq!((&row["ID"], &row["Status"]), (&json!("0a1b2c3d4e5f"), &json!("Up 5 minutes")));
+        assert_eq!((&row["Ports"], &row["Command"]), (&json!("0.0.0.0:8080->80/tcp"), &json!("\"sleep 9\"")));
+        let ended = json!({"terminated": {"exitCode": 137, "finishedAt": "2026-01-01T00:09:00Z"}});
+        assert_eq!(
+            rows(&pod(ended), &BTreeMap::new(), now, false)[0]["Status"],
+            "Exited (137) About a minute ago"
+        );
+    }
+}

@@ -1,0 +1,42 @@
+//! Docker's names of containers and volumes, which may have capitals and `_`, as no object's may.
+//!
+//! Decides what the object of such a name is called. Objects are found by it: it must not change.
+
+use api::containers::NAME;
+use api::names::{NameForm, problem};
+use serde_json::Value;
+
+/// The name itself where it can be an object's; else its plain form and a hash, so that `Web` and `web` are two.
+pub fn of_object(name: &str) -> Result<String, String> {
+    if problem(NameForm::Subdomain, name).is_none() {
+        return Ok(name.into());
+    }
+    let is_plain = |c: char| c.is_ascii_alphanumeric();
+    if !name.starts_with(is_plain) || !name.chars().all(|c| is_plain(c) || "_.-".contains(c)) {
+        return Err(format!(
+            "{name:?} cannot be a name: write letters and digits, then also '_', '.' and '-'"
+        ));
+    }
+    // FNV-1a
+    let hash =
+        name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    Ok(format!("{:.54}-{hash:08x}", name.to_lowercase().replace(['_', '.'], "-")))
+}
+
+/// What people call a pod or a claim.
+pub fn shown(object: &Value) -> &str {
+    let metadata = &object["metadata"];
+    metadata["annotations"][NAME].as_str().or(metadata["name"].as_str()).unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_has_an_object_of_its_own() {
+        assert_eq!(["a", "A"].map(|name| of_object(name).unwrap()), ["a", "a-c40bf6cc"]);
+        assert!(api::names::is_label(&of_object(&"My_db.".repeat(50)).unwrap()));
+        assert!(["", "_a", "a b", "a/b", "ä"].iter().all(|bad| of_object(bad).is_err()));
+    }
+}

@@ -1,0 +1,84 @@
+//! `skein prune` and `skein system prune`.
+//!
+//! Decides which containers nobody needs. It must not remove what a workload has made.
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+
+use super::filters::{Filters, has_label};
+use super::{delete, labels};
+use crate::client::Client;
+use crate::commands::run::{Standing, is_container, standing};
+use crate::commands::{CommandError, images, pods, volume, words};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Prune {
+    /// Do not ask.
+    #[arg(short, long)]
+    force: bool,
+    /// label=KEY or label=KEY=VALUE.
+    #[arg(long)]
+    filter: Vec<String>,
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum System {
+    /// Remove the containers that have ended and the images without a tag.
+    Prune {
+        /// All images that no pod and no workload uses.
+        #[arg(short, long)]
+        all: bool,
+        /// Also unused volumes that nobody has named.
+        #[arg(long)]
+        volumes: bool,
+        /// Do not ask.
+        #[arg(short, long)]
+        force: bool,
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+}
+
+impl Prune {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let filters = Filters::parse(&self.filter, &["label"])?;
+        if !self.force
+            && !output::is_confirmed("This will remove the containers that have ended, on all machines.")?
+        {
+            return Ok(());
+        }
+        let list = client.get(&words::kind("pods")?.path(Some(&self.namespace))).await?;
+        let is_over = |pod: &&Value| {
+            is_container(pod)
+                && matches!(standing(pod), Standing::Ended(_))
+                && filters.hold(|_, wanted| has_label(&labels(pod), wanted))
+        };
+        for (index, pod) in list["items"].as_array().into_iter().flatten().filter(is_over).enumerate() {
+            delete(client, pod).await?;
+            println!("{}{}", if index == 0 { "Deleted Containers:\n" } else { "" }, pods::id(pod));
+        }
+        Ok(())
+    }
+}
+
+impl System {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let System::Prune { all, volumes, force, namespace } = self;
+        let warning = format!(
+            "This will remove, on all machines:\n  - the containers that have ended\n  - unused images{}{}",
+            if all { "" } else { " without a tag" },
+            if volumes { "\n  - unused volumes that nobody has named" } else { "" }
+        );
+        if !force && !output::is_confirmed(&warning)? {
+            return Ok(());
+        }
+        Prune { force: true, filter: Vec::new(), namespace: namespace.clone() }.run(client).await?;
+        if volumes {
+            volume::prune(client, &namespace, false, &[]).await?;
+        }
+        images::Prune { all, force: true }.run(client).await
+    }
+}

@@ -1,0 +1,90 @@
+//! What `skein run` asks of a machine.
+//!
+//! Decides which machine is meant, and which of its ports a container gets where nobody names one.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use serde_json::{Value, json};
+
+use super::Run;
+use crate::client::Client;
+use crate::commands::{CommandError, images, words};
+
+/// Above node ports and those that Linux gives to outgoing connections.
+const FREE: RangeInclusive<u16> = 61_000..=65_535;
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// The machine's name; none where any will do.
+pub async fn chosen(client: &Client, asked: Option<&str>) -> Result<Option<String>, CommandError> {
+    let name = match asked {
+        None => return Ok(client.get("/skein/v1/cluster").await?["node"].as_str().map(String::from)),
+        Some("any") => return Ok(None),
+        Some(name) => name,
+    };
+    let nodes = client.get(&words::kind("nodes")?.path(None)).await?;
+    let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
+    let wrong = match items(&nodes["items"]).find(|node| node["metadata"]["name"] == name) {
+        Some(node) if items(&node["status"]["conditions"]).any(is_ready) => return Ok(Some(name.into())),
+        Some(_) => "is not ready",
+        None => "is no machine of the cluster",
+    };
+    Err(CommandError::Usage(format!(
+        "{name} {wrong}: 'skein node ls' lists the machines, '--node any' chooses one"
+    )))
+}
+
+/// Adds the image's ports where that is asked for, and gives every port one of the machine.
+pub async fn publish(client: &Client, run: &Run, pod: &mut Value) -> Result<(), CommandError> {
+    if pod["spec"]["hostNetwork"] == true {
+        return Ok(());
+    }
+    let Some(ports) = pod["spec"]["containers"][0]["ports"].as_array_mut() else { return Ok(()) };
+    if run.publish_all {
+        expose(ports, &images::described_by(client, run.image()).await?["Config"]["ExposedPorts"]);
+    }
+    if ports.iter().all(|port| port["hostPort"].is_number()) {
+        return Ok(());
+    }
+    let pods = client.get(&words::kind("pods")?.path(None)).await?;
+    let containers = items(&pods["items"]).flat_map(|pod| items(&pod["spec"]["containers"]));
+    let all = containers.flat_map(|container| items(&container["ports"])).chain(ports.iter());
+    let taken: BTreeSet<u64> = all.filter_map(|port| port["hostPort"].as_u64()).collect();
+    // Two commands at once seldom begin at the same one.
+    let first = ::agent::clock::random_u64() as usize % FREE.len();
+    let mut free =
+        FREE.cycle().skip(first).take(FREE.len()).filter(|port| !taken.contains(&u64::from(*port)));
+    for port in ports.iter_mut().filter(|port| port["hostPort"].is_null()) {
+        let none = || CommandError::Usage("no port is left to choose: name one, as in -p 8080:80".into());
+        port["hostPort"] = json!(free.next().ok_or_else(none)?);
+    }
+    Ok(())
+}
+
+fn expose(ports: &mut Vec<Value>, exposed: &Value) {
+    for (text, _) in exposed.as_object().into_iter().flatten() {
+        for port in super::values::ports(text).unwrap_or_default() {
+            if !ports
+                .iter()
+                .any(|known| known["containerPort"] == port.container && known["protocol"] == port.protocol)
+            {
+                ports.push(json!({"containerPort": port.container, "protocol": port.protocol}));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_images_ports_are_added_to_those_that_are_named() {
+        let mut ports = vec![json!({"containerPort": 80, "protocol": "TCP", "hostPort": 8080})];
+        expose(&mut ports, &json!({"80/tcp": {}, "53/udp": {}}));
+        assert_eq!(ports[1..], [json!({"containerPort": 53, "protocol": "UDP"})]);
+    }
+}

@@ -19,7 +19,7 @@ use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
 /// Measured in this order; `crowd` only when named.
-const KNOWN: [&str; 9] = ["start", "scale", "run", "registry", "idle", "busy", "follower", "leader", "crowd"];
+const KNOWN: [&str; 9] = ["run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "crowd"];
 
 /// What can be named, for people.
 pub const PARTS: &str = "\
@@ -254,12 +254,17 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     }
     let named = |name: &&str| config.only.iter().any(|only| only == name);
     let wanted = |name: &&str| config.only.is_empty() && *name != "crowd" || named(name);
-    let cluster = Cluster::start(config)?;
+    let mut cluster = Cluster::start(config)?;
     for name in KNOWN.into_iter().filter(wanted) {
         match name {
             "start" => start::one(&cluster)?,
             "scale" => start::scale(&cluster)?,
-            "run" => containers::beside_podman(&cluster, &config.archive)?,
+            "run" => {
+                containers::beside_podman(&cluster, &config.archive)?;
+                // Podman's rules and mounts are not to weigh on other figures.
+                drop(cluster);
+                cluster = Cluster::start(config)?;
+            }
             "registry" => registry::beside_docker_registry(&cluster)?,
             "idle" => idle::quiet(&cluster)?,
             "busy" => idle::busy(&cluster)?,

@@ -1,13 +1,17 @@
 //! Images of 200 MB pushed and pulled with skopeo: the cluster's own registry beside Debian's docker-registry, both over TLS on one host.
 //!
-//! Ours also gives each image to a second machine before it says that it has it.
+//! Ours also gives each image to a second machine before it says that it has it. Then: one further copy, beside four at once.
 
+use std::panic::resume_unwind;
+use std::path::Path;
 use std::time::Duration;
 
 use super::{BenchError, Cluster, spread};
 use crate::Host;
 
 const ROUNDS: usize = 5;
+/// Each writes 1.8 GB.
+const COPY_ROUNDS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(300);
 /// The other one's port.
 const PORT: u16 = 5002;
@@ -61,7 +65,7 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
             println!("{what} of 200 MB, {name}: {}", spread(times));
         }
     }
-    Ok(())
+    to_other_machines(&cluster.directory.with_file_name("copies"))
 }
 
 /// Milliseconds that it takes.
@@ -75,5 +79,67 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
     words.extend([from.into(), to.into()]);
     let began = crate::clock::now();
     host.command(&words).limit(LIMIT).ok()?;
+    Ok(began.elapsed().as_secs_f64() * 1000.0)
+}
+
+/// Six hosts: two have a pushed image, and one or all of the others fetch, verify and sync it. Nothing is unpacked.
+fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
+    let cluster = Cluster::form_with("copies", directory, 6, |_| Ok(()))?;
+    let (first, hosts) = (cluster.host(0), cluster.bed.hosts());
+    for host in &hosts[3..] {
+        host.start_agent()?;
+        cluster.wait("an agent has its socket", || {
+            Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success())
+        })?;
+        cluster.join(host, &["--no-voter"])?;
+    }
+    for host in hosts {
+        host.ok(["skein", "registry", "trust"])?;
+    }
+    let shell = |line: &str| first.command(["sh", "-c", line]).limit(LIMIT).ok();
+    shell(
+        "echo secret | skein user add bench --password-stdin && skein repository share bench/app --public",
+    )?;
+    let mut times = [(1, Vec::new()), (4, Vec::new())];
+    for _ in 0..COPY_ROUNDS {
+        for (count, times) in &mut times {
+            shell(MAKE)?;
+            copy(first, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
+            let layers = shell("find /srv/image -size +1M -printf '%f '")?;
+            let layers: Vec<&str> = layers.split_whitespace().collect();
+            let lacks = |host: &&Host| {
+                !layers.iter().any(|layer| host.data_path().join("blobs/sha256").join(layer).exists())
+            };
+            let takers: Vec<&Host> = hosts.iter().filter(lacks).take(*count).collect();
+            // A third copy, made for a holder that seemed dead, spoils the round.
+            if takers.len() == *count {
+                times.push(fetch(&takers, &layers)?);
+            }
+            shell("skein rmi registry.skein:5000/bench/app:1")?;
+        }
+    }
+    for (count, times) in times {
+        println!("verified copy of 200 MB, to {count} of the other machines at once: {}", spread(times));
+    }
+    Ok(())
+}
+
+/// Milliseconds until all have the layers: a machine gives out a blob's first byte once it keeps all of it.
+fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
+    let line = format!(
+        "curl -sSf --fail-early -Z --parallel-immediate -r 0-0 --cacert /etc/docker/certs.d/registry.skein:5000/ca.crt \
+         'https://registry.skein:5000/v2/bench/app/blobs/sha256:{{{}}}' >/dev/null",
+        layers.join(",")
+    );
+    let began = crate::clock::now();
+    crate::clock::threads(|scope| {
+        let asking: Vec<_> = hosts
+            .iter()
+            .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).limit(LIMIT).ok()))
+            .collect();
+        asking
+            .into_iter()
+            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)).map(drop))
+    })?;
     Ok(began.elapsed().as_secs_f64() * 1000.0)
 }

@@ -120,6 +120,7 @@ async fn answer(
         Request::Usage { uid, container } => {
             skein_api::containers::usage_here(&cluster, &uid, &container).await
         }
+        Request::MachineUsage => Response::Usage(skein_api::machine_usage::here()),
         Request::Marks => consistency::own(&cluster).await,
         Request::NetworkFollows { revision } => leaving::answer(&cluster, revision).await,
         Request::Replace { signing_request, life, place, why } => {

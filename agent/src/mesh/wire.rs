@@ -88,6 +88,8 @@ pub enum Request {
     Signal { uid: String, container: String, signal: i32 },
     /// What does a container of this node use? From cluster version 4 on.
     Usage { uid: String, container: String },
+    /// What does this whole machine use? From cluster version 4 on.
+    MachineUsage,
 }
 
 /// What a client wants of a container.
@@ -206,7 +208,7 @@ pub enum Response {
     },
     /// JSON for clients.
     PullProgress(Vec<u8>),
-    /// A `runtime::cgroup::Usage`, JSON.
+    /// A `runtime::cgroup::Usage`, or its processor time and memory for a machine; JSON.
     Usage(Vec<u8>),
 }
 

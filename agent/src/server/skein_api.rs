@@ -4,6 +4,7 @@
 
 pub(crate) mod containers;
 mod images;
+pub(crate) mod machine_usage;
 pub(crate) mod upkeep;
 pub(crate) mod users;
 
@@ -72,6 +73,7 @@ pub async fn answer(
         (Method::POST, ["port-forward", namespace, pod]) => {
             pod_streams::own_forward(cluster, namespace, pod, request).await
         }
+        (Method::GET, ["nodes", name, "usage"]) => machine_usage::answer(cluster, name).await,
         (Method::DELETE, ["nodes", name]) => remove_member(cluster, name, query.is_true("force")).await,
         (Method::PUT, ["voters"]) => upkeep::pin_voters(cluster, request).await,
         (Method::POST, ["recover"]) => upkeep::recover(cluster, request).await,

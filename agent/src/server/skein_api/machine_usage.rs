@@ -1,0 +1,57 @@
+//! What a whole machine uses, containers and all else.
+//!
+//! Decides which of the kernel's figures count: time that is neither idle nor stolen, memory that cannot be had back.
+
+use api::errors::ApiError;
+use serde_json::{Value, json};
+
+use crate::context::MemberContext;
+use crate::mesh::wire::{Request, Response};
+use crate::server::http::{self, Reply};
+
+/// A clock tick of /proc on Linux.
+const TICK_NS: u64 = 10_000_000;
+/// Columns of /proc/stat's first line: user, nice, system, irq, softirq.
+const BUSY: [usize; 5] = [1, 2, 3, 6, 7];
+
+pub async fn answer(cluster: &MemberContext, name: &str) -> Reply {
+    let member = cluster.roster.by_name(name);
+    let node =
+        member.ok_or_else(|| ApiError::BadRequest(format!("{name} is no member of the cluster")))?.node_id();
+    if node == cluster.me() {
+        return Ok(http::text(200, "application/json", here()));
+    }
+    match cluster.mesh.request(node, Request::MachineUsage).await {
+        Ok(Response::Usage(usage)) => Ok(http::text(200, "application/json", usage)),
+        Ok(_) => Err(ApiError::Unavailable(format!("{name} does not say what it uses"))),
+        Err(error) => Err(ApiError::Unavailable(format!("{name} does not answer: {error}"))),
+    }
+}
+
+/// This machine's, as JSON.
+pub fn here() -> Vec<u8> {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    figures(&read("/proc/stat"), &read("/proc/meminfo")).to_string().into_bytes()
+}
+
+fn figures(stat: &str, meminfo: &str) -> Value {
+    let number = |text: &str, name: &str, column: usize| {
+        let line = text.lines().find(|line| line.starts_with(name));
+        line.and_then(|line| line.split_whitespace().nth(column)?.parse::<u64>().ok()).unwrap_or(0)
+    };
+    let ticks: u64 = BUSY.iter().map(|column| number(stat, "cpu ", *column)).sum();
+    let kilobytes = number(meminfo, "MemTotal:", 1).saturating_sub(number(meminfo, "MemAvailable:", 1));
+    json!({"cpu_ns": ticks.wrapping_mul(TICK_NS), "memory_bytes": kilobytes << 10})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_and_caches_are_no_use() {
+        let meminfo = "MemTotal:  100 kB\nMemFree:  5 kB\nMemAvailable:  98 kB\n";
+        let used = figures("cpu  1 2 3 900 800 4 5 700 1 0\ncpu0 1 1 1\n", meminfo);
+        assert_eq!(used, json!({"cpu_ns": 150_000_000, "memory_bytes": 2048}));
+    }
+}

@@ -42,7 +42,7 @@ pub fn parse(arguments: Vec<OsString>) -> Result<Skein, Refused> {
 }
 
 /// Puts a namespace that stands before the command behind it, where it is read. With the line's words up to its first flag.
-fn arranged(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, Vec<String>) {
+pub fn arranged(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, Vec<String>) {
     let mut rest = arguments.into_iter().peekable();
     let (mut at, mut before, mut scope, mut words) = (command, Vec::new(), Vec::new(), Vec::new());
     while at.has_subcommands()
@@ -67,6 +67,10 @@ fn arranged(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, Vec<
     let rest: Vec<OsString> = rest.collect();
     let more = rest.iter().map(|word| word.to_string_lossy().into_owned());
     words.extend(more.take_while(|word| !word.starts_with('-')));
+    // As with kubectl, a namespace does no harm to what has none: aliases put it before every command.
+    if !at.has_subcommands() && !at.get_arguments().any(|arg| arg.get_long() == Some("namespace")) {
+        scope.retain(|flag| flag == "-A" || flag == "--all-namespaces");
+    }
     // Behind a word that is no command it would hide what is wrong.
     let (first, last) = if at.has_subcommands() { (rest, scope) } else { (scope, rest) };
     (before.into_iter().chain(first).chain(last).collect(), words)
@@ -99,6 +103,7 @@ mod tests {
             ("-na --socket /s get pods", "--socket /s get pods -n a"),
             ("--namespace=a rollout status web", "rollout status web -n a"),
             ("rollout -n a status web", "rollout status web -n a"),
+            ("-n a cordon b", "cordon b"),
             ("-A get pods", "get pods -A"),
         ] {
             let read = [read(typed), read(same)];

@@ -20,6 +20,10 @@ install -m 0755 "$binary" /usr/local/bin/.skein.new
 mv /usr/local/bin/.skein.new /usr/local/bin/skein
 install -m 0644 "$unit" /etc/systemd/system/skein.service
 if [ -n "$address" ]; then echo "SKEIN_FLAGS=--address $address" >/etc/default/skein; fi
+# Releases without these commands are installed all the same.
+if /usr/local/bin/skein man /usr/local/share/man/man1 &>/dev/null; then
+    echo 'source <(skein completion bash)' | install -D -m 0644 /dev/stdin /usr/local/share/bash-completion/completions/skein
+fi
 systemctl daemon-reload
 systemctl enable --quiet skein
 systemctl restart skein

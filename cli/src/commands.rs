@@ -5,19 +5,24 @@
 mod agent;
 mod answers;
 mod apply;
+mod auth;
 mod change;
 mod cluster;
+pub mod completion;
 mod containers;
 mod cp;
 mod create;
 mod delete;
 mod describe;
+mod diff;
 mod exec;
+mod explain;
 mod expose;
 mod files;
 mod get;
 mod image;
 mod images;
+mod info;
 mod jsonpath;
 mod kubeconfig;
 pub mod line;
@@ -29,9 +34,11 @@ mod rollout;
 mod run;
 mod set;
 mod state;
+mod taint;
 mod template;
 mod things;
 mod times;
+mod top;
 mod users;
 mod volume;
 mod wait;
@@ -79,6 +86,8 @@ enum Command {
     /// The cluster as a whole.
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// What the cluster has and runs, in a few lines.
+    Info,
     /// The machines.
     #[command(subcommand)]
     Node(cluster::Node),
@@ -87,6 +96,12 @@ enum Command {
     /// Create or change objects from files.
     #[command(after_help = "Example: skein apply -f web.yaml")]
     Apply(apply::Apply),
+    /// Show what 'skein apply' would change; the exit code is 1 if anything, 2 after an error.
+    #[command(after_help = "Example: skein diff -f web.yaml")]
+    Diff(diff::Diff),
+    /// List the fields of a kind, with their types and defaults.
+    #[command(after_help = "Example: skein explain deployment.spec.strategy")]
+    Explain(explain::Explain),
     /// Create objects by words, or from files that must be new.
     Create(create::Create),
     /// Make a Service for pods that are there.
@@ -140,6 +155,12 @@ enum Command {
     Uncordon(cluster::Machines),
     /// Empty a machine before work on it, as 'skein node drain'.
     Drain(cluster::Drain),
+    /// Keep pods that do not tolerate it off machines.
+    #[command(after_help = "Example: skein taint nodes host2 only=databases:NoSchedule")]
+    Taint(taint::Taint),
+    /// Who you are to the cluster, and what you may do.
+    #[command(subcommand)]
+    Auth(auth::Auth),
     /// Run a container, as with docker.
     #[command(after_help = "Example: skein run -d --name web -p 8080:80 nginx")]
     Run(Box<run::Run>),
@@ -162,8 +183,9 @@ enum Command {
     Port(containers::Named),
     /// Show containers or images in detail.
     Inspect(containers::Inspect),
-    /// The processes of a container.
-    Top(containers::Top),
+    /// What nodes or pods use of processors and memory, or the processes of a container.
+    #[command(after_help = "Example: skein top pods -A --sort-by=memory")]
+    Top(top::Top),
     /// What containers use of processors and memory.
     Stats(containers::Stats),
     /// Containers, with docker's verbs.
@@ -209,8 +231,8 @@ enum Command {
     /// The cluster's own registry.
     #[command(subcommand)]
     Registry(users::Registry),
-    /// Print what makes a shell complete skein's commands.
-    Completion(manual::Completion),
+    /// Print what makes a shell complete skein's commands and the cluster's names.
+    Completion(completion::Completion),
     /// Write the manual pages.
     Man(manual::Man),
     /// Print the version.
@@ -254,6 +276,11 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,
         Command::Apply(apply) => apply.run(&client).await?,
+        Command::Diff(diff) => return Ok(diff.run(&client).await),
+        Command::Explain(explain) => explain.run()?,
+        Command::Info => info::run(&client).await?,
+        Command::Taint(taint) => taint.run(&client).await?,
+        Command::Auth(auth) => return auth.run(&client).await,
         Command::Create(create) => create.run(&client).await?,
         Command::Expose(expose) => expose.run(&client).await?,
         Command::Delete(delete) => delete.run(&client).await?,
@@ -305,7 +332,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Images(images) => images.run(&client).await?,
         Command::Tag(tag) => tag.run(&client).await?,
         Command::Rmi(rmi) => rmi.run(&client).await?,
-        Command::Completion(completion) => completion.run(),
+        Command::Completion(completion) => completion.run()?,
         Command::Man(man) => man.run()?,
         Command::Version => {
             let (oldest, newest) = ::agent::cluster_versions();

@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
         Some("shim") => return runtime::shim::main(text(args)),
         Some("oci") => return runtime::oci::main(text(args)),
-        _ => {}
+        _ => commands::completion::answer_a_tab(),
     }
     let command = match line::parse(std::env::args_os().skip(1).collect()) {
         Ok(command) => command,

@@ -1,5 +1,6 @@
 //! `skein agent`: runs the agent of this machine in the foreground.
 
+use std::io::IsTerminal;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -62,6 +63,11 @@ impl Agent {
             .with_writer(std::io::stderr)
             .with_ansi(false)
             .init();
+        if std::io::stderr().is_terminal() {
+            eprintln!(
+                "The agent logs here until Ctrl-C. 'skein agent 2>>/var/log/skein.log &' leaves the prompt to you."
+            );
+        }
         // A task that died alone would leave half an agent; whoever started this one starts it anew.
         let tell = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {

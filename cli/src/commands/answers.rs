@@ -39,7 +39,6 @@ const UNCHANGED: Answer =
 /// Of several rows that fit, the one with most words counts.
 const TABLE: &[(&str, Answer)] = &[
     // docker
-    ("info", STATUS),
     ("build", BUILD),
     ("builder", BUILD),
     ("buildx", BUILD),
@@ -49,7 +48,6 @@ const TABLE: &[(&str, Answer)] = &[
     ("import", BUILD),
     ("image import", BUILD),
     ("export", Meanwhile("'skein cp NAME:/ DIRECTORY' copies a container's files")),
-    ("diff", Kubectl),
     ("compose", COMPOSE),
     ("up", COMPOSE),
     ("down", Instead("'skein delete -f FILE' removes what 'skein apply -f FILE' made")),
@@ -69,7 +67,7 @@ const TABLE: &[(&str, Answer)] = &[
     ),
     ("system df", Instead("'skein images' lists the images with their sizes")),
     ("system events", Instead("'skein events -A' shows what happened")),
-    ("system info", STATUS),
+    ("system info", Instead("'skein info' shows what the cluster has and runs")),
     ("secret create", Instead("'skein create secret generic NAME --from-file=FILE' does it")),
     ("secret ls", Instead("'skein get secrets' lists them")),
     ("secret rm", Instead("'skein delete secret NAME' does it")),
@@ -200,7 +198,6 @@ const TABLE: &[(&str, Answer)] = &[
     ("cluster-info", STATUS),
     ("api-resources", Kubectl),
     ("api-versions", Kubectl),
-    ("auth", Kubectl),
     ("autoscale", Kubectl),
     ("certificate", Kubectl),
     ("create service", Instead("'skein expose deployment/NAME --port=80' does it")),
@@ -216,14 +213,12 @@ const TABLE: &[(&str, Answer)] = &[
     ("create serviceaccount", Kubectl),
     ("create token", Kubectl),
     ("debug", Kubectl),
-    ("explain", Kubectl),
     ("kustomize", Kubectl),
     ("proxy", Kubectl),
     ("replace", Kubectl),
     ("set resources", Kubectl),
     ("set selector", Kubectl),
     ("set serviceaccount", Kubectl),
-    ("taint", Kubectl),
 ];
 
 /// The answer to a line's words, if it begins with some of the table.

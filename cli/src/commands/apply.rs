@@ -14,7 +14,7 @@ use crate::client::{Client, ClientError};
 use crate::output;
 
 /// Where the last applied form is kept; kubectl's own annotation, so that both can be used on one object.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -28,6 +28,9 @@ pub struct Apply {
     /// Fields that the kind does not have: refuse them, warn of them, or leave them out.
     #[arg(long, value_enum, default_value = "strict", num_args = 0..=1, default_missing_value = "strict", require_equals = true)]
     validate: Validate,
+    /// Say what would be done, and change nothing. The cluster is asked also with 'client'.
+    #[arg(long, value_parser = ["none", "client", "server"], default_value = "none", num_args = 0..=1, default_missing_value = "server", require_equals = true)]
+    dry_run: String,
 }
 
 /// What unknown fields mean, by kubectl's words.
@@ -74,6 +77,9 @@ impl Apply {
                 "name what to apply: skein apply -f FILE; '-f -' reads standard input".into(),
             ));
         }
+        let is_dry = self.dry_run != "none";
+        let mut applier = Applier { validate: self.validate, is_dry, namespaces: Vec::new() };
+        let note = if is_dry { " (dry run)" } else { "" };
         let mut all = true;
         // What cannot be applied leaves the others as they are, as with kubectl.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
@@ -91,8 +97,10 @@ impl Apply {
                     object.source
                 ));
             }
-            match self.apply(client, &object).await {
-                Ok(()) => {}
+            match applier.apply(client, &object).await {
+                Ok(applied) => {
+                    println!("{} {}{note}", words::title(object.kind, &object.name), applied.word(is_dry))
+                }
                 Err(error @ ClientError::NoAgent { .. }) => return Err(error.into()),
                 Err(error) => {
                     output::error(&format!("{}: {error}", object.source));
@@ -102,42 +110,75 @@ impl Apply {
         }
         if all { Ok(()) } else { Err(CommandError::Usage("not everything was applied".into())) }
     }
+}
 
-    async fn apply(&self, client: &Client, object: &Object) -> Result<(), ClientError> {
-        let (kind, namespace, name) = (object.kind, &object.namespace, &object.name);
-        let plain = plain(object);
-        let mut new = plain.clone();
-        new["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{plain}\n"));
-        let path = words::path(kind, namespace, name);
-        let query = match self.validate {
-            Validate::Strict => "fieldManager=skein-apply&fieldValidation=Strict",
-            Validate::Warn => "fieldManager=skein-apply&fieldValidation=Warn",
-            Validate::Ignore => "fieldManager=skein-apply&fieldValidation=Ignore",
+/// Applies the objects of one command, or asks what that would do.
+pub struct Applier {
+    validate: Validate,
+    is_dry: bool,
+    /// Those that a dry run would have made by now.
+    namespaces: Vec<String>,
+}
+
+/// An object as it was, if it was there, and as it is.
+pub struct Applied {
+    pub before: Option<Value>,
+    pub after: Value,
+}
+
+impl Applied {
+    fn word(&self, is_dry: bool) -> &'static str {
+        let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+        match &self.before {
+            None => "created",
+            Some(before) if is_dry && *before != self.after => "configured",
+            Some(before) if version(before) == version(&self.after) => "unchanged",
+            Some(_) => "configured",
+        }
+    }
+}
+
+impl Applier {
+    pub fn dry() -> Applier {
+        Applier { validate: Validate::Strict, is_dry: true, namespaces: Vec::new() }
+    }
+
+    pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
+        let (kind, namespace) = (object.kind, &object.namespace);
+        let (plain, path) = (plain(object), words::path(kind, namespace, &object.name));
+        // The server judges nothing in a namespace that it does not have.
+        if kind.namespaced && self.namespaces.contains(namespace) {
+            return Ok(Applied { before: None, after: plain });
+        }
+        let before = match client.get(&path).await {
+            Err(ClientError::Api { code: 404, .. }) => None,
+            live => Some(live?),
         };
-        let live = match client.get(&path).await {
-            Ok(live) => live,
-            Err(ClientError::Api { code: 404, .. }) => {
-                let create = format!("{}?{query}", kind.path(Some(namespace)));
-                let body = new.to_string().into_bytes();
-                let answer = client.ask(Method::POST, &create, "application/json", body).await?;
-                answer.warnings.iter().for_each(|text| output::warn(text));
-                println!("{} created", words::title(kind, name));
-                return Ok(());
+        let (method, path, media, body) = match &before {
+            None => {
+                let mut new = plain.clone();
+                new["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{plain}\n"));
+                (Method::POST, kind.path(Some(namespace)), "application/json", new)
             }
-            Err(error) => return Err(error),
+            Some(live) => {
+                let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
+                let last = last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
+                (Method::PATCH, path, "application/strategic-merge-patch+json", patch(kind, &last, &plain))
+            }
         };
-        let last = live
-            .pointer(&format!("/metadata/annotations/{}", LAST_APPLIED.replace('/', "~1")))
-            .and_then(Value::as_str);
-        let last: Value = last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-        let patch = patch(kind, &last, &plain).to_string().into_bytes();
-        let path = format!("{path}?{query}");
-        let answer =
-            client.ask(Method::PATCH, &path, "application/strategic-merge-patch+json", patch).await?;
+        let validation = match self.validate {
+            Validate::Strict => "Strict",
+            Validate::Warn => "Warn",
+            Validate::Ignore => "Ignore",
+        };
+        let dry = if self.is_dry { "&dryRun=All" } else { "" };
+        let path = format!("{path}?fieldManager=skein-apply&fieldValidation={validation}{dry}");
+        let answer = client.ask(method, &path, media, body.to_string().into_bytes()).await?;
         answer.warnings.iter().for_each(|text| output::warn(text));
-        let same = answer.value["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
-        println!("{} {}", words::title(kind, name), if same { "unchanged" } else { "configured" });
-        Ok(())
+        if self.is_dry && before.is_none() && kind.kind == "Namespace" {
+            self.namespaces.push(object.name.clone());
+        }
+        Ok(Applied { before, after: answer.value })
     }
 }
 

@@ -10,6 +10,13 @@ use super::{CommandError, state, words};
 use crate::client::Client;
 use crate::output;
 
+const NEXT: &str = "Next, on any member:
+
+  skein cluster status             shows the machines; of three or more, any one may fail
+  skein run -d -p 8080:80 nginx    runs a container
+  skein apply -f FILE              runs manifests of Kubernetes
+  skein kubeconfig --merge         lets kubectl and helm in";
+
 #[derive(Debug, Args)]
 pub struct Init {
     /// Name of this node [default: the host's name].
@@ -20,6 +27,7 @@ pub struct Init {
 impl Init {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         print_founded(&post(client, "/skein/v1/init", &json!({"name": self.name})).await?);
+        println!("{NEXT}");
         Ok(())
     }
 }
@@ -45,7 +53,7 @@ fn print_join(address: &str, token: &str) {
     );
 }
 
-async fn post(client: &Client, path: &str, body: &Value) -> Result<Value, CommandError> {
+pub async fn post(client: &Client, path: &str, body: &Value) -> Result<Value, CommandError> {
     Ok(client.ask(Method::POST, path, "application/json", body.to_string().into_bytes()).await?.value)
 }
 
@@ -75,6 +83,7 @@ impl Join {
             answer["cluster"].as_str().unwrap_or(""),
             answer["name"].as_str().unwrap_or("")
         );
+        println!("\n{NEXT}");
         Ok(())
     }
 }
@@ -194,7 +203,7 @@ impl Cluster {
     }
 }
 
-async fn status(client: &Client, output: &super::Output) -> Result<(), CommandError> {
+pub async fn status(client: &Client, output: &super::Output) -> Result<(), CommandError> {
     let status = client.get("/skein/v1/cluster").await?;
     if let Some(format) = output.format {
         output::print(&if format == output::Format::Yaml {

@@ -19,9 +19,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Top {
-    container: String,
+    pub container: String,
     #[arg(short = 'n', long, default_value = "default")]
-    namespace: String,
+    pub namespace: String,
 }
 
 #[derive(Debug, Args)]

@@ -1,0 +1,112 @@
+//! `skein auth`: who asks, and what that one may do.
+//!
+//! Decides how a question is put. The answer is the cluster's.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::cluster::post;
+use super::{CommandError, Scope, words};
+use crate::client::Client;
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum Auth {
+    /// Print yes, or no with the exit code 1: skein auth can-i create pods
+    CanI(CanI),
+    /// Print your name and groups.
+    Whoami,
+}
+
+#[derive(Debug, Args)]
+pub struct CanI {
+    /// get, list, watch, create, update, patch, delete or '*'.
+    #[arg(required_unless_present = "list")]
+    verb: Option<String>,
+    /// KIND, KIND/NAME, '*' or a path such as /version.
+    #[arg(required_unless_present = "list")]
+    what: Option<String>,
+    /// A part of the object, such as log or scale.
+    #[arg(long)]
+    subresource: Option<String>,
+    /// List all that you may do.
+    #[arg(long, conflicts_with = "verb")]
+    list: bool,
+    /// The exit code alone.
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    scope: Scope,
+    /// In all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+}
+
+impl Auth {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        match self {
+            Auth::Whoami => {
+                let user =
+                    &review(client, "authentication", "SelfSubjectReview", Value::Null).await?["userInfo"];
+                println!("Username:  {}", user["username"].as_str().unwrap_or(""));
+                println!("Groups:    {}", joined(&user["groups"]));
+            }
+            Auth::CanI(question) if question.list => {
+                let spec = json!({"namespace": question.scope.namespace});
+                let status = review(client, "authorization", "SelfSubjectRulesReview", spec).await?;
+                let rules = ["resourceRules", "nonResourceRules"]
+                    .into_iter()
+                    .filter_map(|list| status[list].as_array());
+                let fields = ["resources", "apiGroups", "resourceNames", "nonResourceURLs", "verbs"];
+                let rows: Vec<Vec<String>> =
+                    rules.flatten().map(|rule| fields.map(|field| joined(&rule[field])).into()).collect();
+                let headers = ["RESOURCES", "GROUPS", "NAMES", "PATHS", "VERBS"].map(String::from);
+                output::print(&output::layout(&headers, &rows));
+            }
+            Auth::CanI(question) => {
+                let status =
+                    review(client, "authorization", "SelfSubjectAccessReview", question.spec()?).await?;
+                let is_allowed = status["allowed"] == true;
+                match status["reason"].as_str() {
+                    _ if question.quiet => {}
+                    _ if is_allowed => println!("yes"),
+                    Some(reason) => println!("no - {reason}"),
+                    None => println!("no"),
+                }
+                return Ok(ExitCode::from(u8::from(!is_allowed)));
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl CanI {
+    fn spec(&self) -> Result<Value, CommandError> {
+        let what = self.what.as_deref().unwrap_or("");
+        let (word, name) = what.split_once('/').unwrap_or((what, ""));
+        let (group, resource, is_namespaced) = match word {
+            "" => return Ok(json!({"nonResourceAttributes": {"verb": self.verb, "path": what}})),
+            "*" => ("*", "*", true),
+            word => words::kind(word).map(|kind| (kind.group, kind.plural, kind.namespaced))?,
+        };
+        let namespace = (is_namespaced && !self.all_namespaces).then_some(&self.scope.namespace);
+        Ok(json!({"resourceAttributes": {
+            "verb": self.verb, "group": group, "resource": resource, "subresource": self.subresource,
+            "namespace": namespace, "name": name,
+        }}))
+    }
+}
+
+/// The status that the cluster gives a review.
+async fn review(client: &Client, group: &str, kind: &str, spec: Value) -> Result<Value, CommandError> {
+    let version = format!("{group}.k8s.io/v1");
+    let path = format!("/apis/{version}/{}s", kind.to_lowercase());
+    Ok(post(client, &path, &json!({"apiVersion": version, "kind": kind, "spec": spec})).await?["status"]
+        .clone())
+}
+
+fn joined(list: &Value) -> String {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
+}

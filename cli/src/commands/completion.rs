@@ -1,0 +1,205 @@
+//! Tab in a shell: the shell runs this binary with the line so far, and is told what may follow.
+//!
+//! Decides which names an argument stands for. Where no agent answers at once there are none, and nothing is said.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api::kinds::{KINDS, Kind};
+use clap::{Arg, Args, Command, CommandFactory, ValueHint};
+use clap_complete::env::Shells;
+use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
+use http_body_util::BodyExt;
+use hyper::Method;
+use serde_json::Value;
+
+use super::{CommandError, Skein, explain, images, line};
+use crate::client::{self, Client};
+use crate::output;
+
+/// Names the shell that asks.
+const VARIABLE: &str = "SKEIN_COMPLETE";
+const PATIENCE: Duration = Duration::from_secs(2);
+/// bash cuts words at `:` and `=`, which images and flags hold: this asks with whole words, and cuts the answers.
+const WHOLE_WORDS: &str = r#"_skein() {
+    local line=${COMP_LINE:0:COMP_POINT} COMP_WORDS
+    IFS=' ' read -ra COMP_WORDS <<<"$line"
+    [[ $line == *' ' ]] && COMP_WORDS+=('')
+    local word=${COMP_WORDS[-1]} COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+    _clap_complete_skein "$1" "$word"
+    COMPREPLY=("${COMPREPLY[@]#"${word%"$2"}"}")
+}
+complete -o nospace -o bashdefault -F _skein skein
+"#;
+
+#[derive(Debug, Args)]
+#[command(after_help = "In ~/.bashrc:                   source <(skein completion bash)
+In ~/.zshrc, after compinit:    source <(skein completion zsh)
+In ~/.config/fish/config.fish:  skein completion fish | source")]
+pub struct Completion {
+    /// Which shell.
+    shell: Shell,
+}
+
+impl Completion {
+    pub fn run(self) -> Result<(), CommandError> {
+        let (shells, mut script) = (Shells::builtins(), Vec::new());
+        let unknown = || CommandError::Usage(format!("there is no completion for {}", self.shell));
+        let shell = shells.completer(&self.shell.to_string()).ok_or_else(unknown)?;
+        shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;
+        output::write(&script);
+        if self.shell == Shell::Bash {
+            output::print(WHOLE_WORDS);
+        }
+        Ok(())
+    }
+}
+
+/// Ends the process if it is a shell that asks. Before any thread exists: it changes the environment.
+pub fn answer_a_tab() {
+    let command = || {
+        let wants_flags =
+            std::env::args_os().last().is_some_and(|word| word.as_encoded_bytes().starts_with(b"-"));
+        let before = Arg::new("namespace").short('n').long("namespace");
+        with_names(Skein::command().arg(before).disable_help_flag(!wants_flags), "", wants_flags)
+    };
+    CompleteEnv::with_factory(command).var(VARIABLE).complete();
+}
+
+/// What an argument stands for.
+#[derive(Clone, Copy)]
+enum Meaning {
+    /// Objects of these kinds, or `KIND/NAME`.
+    Names(&'static [&'static str]),
+    /// One of these kinds, any if none is listed; then names of it.
+    Objects(&'static [&'static str]),
+    Fields,
+}
+
+/// By the command above, the command, and the argument's id.
+fn meaning(group: &str, verb: &str, id: &str) -> Option<Meaning> {
+    use Meaning::{Fields, Names, Objects};
+    Some(match (group, verb, id) {
+        (_, _, "namespace") => Names(&["namespaces"]),
+        (_, _, "node" | "lost")
+        | ("node", _, "name")
+        | (_, "cordon" | "uncordon" | "drain", "names")
+        | (_, "taint", "words") => Names(&["nodes"]),
+        (_, _, "image" | "images")
+        | (_, "tag", "source")
+        | (_, "push", "name")
+        | (_, "rmi", "names")
+        | ("image", _, "names") => Names(&["images"]),
+        ("volume", _, "names") => Names(&["persistentvolumeclaims"]),
+        ("user", "passwd" | "rm", "name" | "names") => Names(&["users"]),
+        ("skein", "inspect", "names") => Names(&["pods", "images"]),
+        (_, _, "containers") | ("container", "top", "container") | ("container", _, "names") => {
+            Names(&["pods"])
+        }
+        (_, _, "pod") => Names(&["pods", "deployments"]),
+        (_, "top", "words") => Objects(&["nodes", "pods"]),
+        ("rollout", _, "words") => Objects(&["deployments", "statefulsets", "daemonsets"]),
+        (_, "scale", "words") => Objects(&["deployments", "statefulsets"]),
+        (_, _, "words") => Objects(&[]),
+        (_, "explain", "path") => Fields,
+        _ => return None,
+    })
+}
+
+/// Flags are hidden until a `-` is typed: they would bury the names.
+fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
+    let verb = command.get_name().to_string();
+    let command = command.mut_args(|arg| {
+        let arg = if wants_flags || arg.is_positional() { arg } else { arg.hide(true) };
+        match meaning(group, &verb, arg.get_id().as_str()) {
+            Some(meaning) => arg.add(ArgValueCompleter::new(move |begun: &OsStr| {
+                let begun = begun.to_string_lossy();
+                let all = Typed::read().map(|typed| typed.offers(meaning, &begun)).unwrap_or_default();
+                all.into_iter()
+                    .filter(|word| word.starts_with(&*begun))
+                    .map(CompletionCandidate::new)
+                    .collect()
+            })),
+            None if verb == "cp" && arg.is_positional() => arg.value_hint(ValueHint::AnyPath),
+            None => arg,
+        }
+    });
+    command.mut_subcommands(|below| with_names(below, &verb, wants_flags))
+}
+
+/// What the line says so far.
+struct Typed {
+    client: Client,
+    namespace: String,
+    /// The kind that stands before the word.
+    kind: Option<&'static Kind>,
+}
+
+impl Typed {
+    fn read() -> Option<Typed> {
+        let command = Skein::command().ignore_errors(true).no_binary_name(true);
+        // Behind `skein -- skein`.
+        let (arguments, _) = line::arranged(std::env::args_os().skip(3).collect(), &command);
+        let matches = command.try_get_matches_from(arguments).ok()?;
+        let last = std::iter::successors(Some(&matches), |at| Some(at.subcommand()?.1)).last()?;
+        let values = |id: &str| -> Vec<&String> {
+            last.try_get_many(id).ok().flatten().into_iter().flatten().collect()
+        };
+        let kind = match values("words").as_slice() {
+            [first, _, ..] => Kind::by_user_word(first),
+            _ => None,
+        };
+        let namespace = values("namespace").first().map_or("default".into(), |name| client::escape(name));
+        Some(Typed {
+            client: Client { socket: matches.get_one::<PathBuf>("socket")?.clone() },
+            namespace,
+            kind,
+        })
+    }
+
+    fn offers(&self, meaning: Meaning, begun: &str) -> Vec<String> {
+        let all_kinds = || KINDS.iter().map(|kind| kind.plural.to_string()).collect();
+        let before_slash =
+            begun.split_once('/').map(|(word, _)| word).filter(|word| Kind::by_user_word(word).is_some());
+        match (meaning, before_slash, self.kind) {
+            (Meaning::Fields, ..) => {
+                begun.rsplit_once('.').map_or_else(all_kinds, |(path, _)| explain::below(path))
+            }
+            (_, Some(word), _) => self.names(&[word]).iter().map(|name| format!("{word}/{name}")).collect(),
+            (_, _, Some(kind)) => self.names(&[kind.plural]),
+            (Meaning::Names(kinds), ..) => self.names(kinds),
+            (Meaning::Objects([]), ..) => all_kinds(),
+            (Meaning::Objects(kinds), ..) => {
+                let alone: Vec<&str> = kinds.iter().copied().filter(|kind| *kind != "nodes").collect();
+                kinds.iter().map(ToString::to_string).chain(self.names(&alone)).collect()
+            }
+        }
+    }
+
+    fn names(&self, kinds: &[&str]) -> Vec<String> {
+        let kinds = kinds.iter().filter_map(|word| Kind::by_user_word(word));
+        let lists: Vec<Value> = kinds.map_while(|kind| self.list(kind)).collect();
+        lists
+            .iter()
+            .filter_map(|list| list["items"].as_array())
+            .flatten()
+            .filter_map(name)
+            .map(String::from)
+            .collect()
+    }
+
+    fn list(&self, kind: &Kind) -> Option<Value> {
+        let request =
+            client::build(Method::GET, &kind.path(Some(&self.namespace))).body(client::full("")).ok()?;
+        let body = async { self.client.send(request).await.ok()?.into_body().collect().await.ok() };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+        let body = runtime.block_on(async { tokio::time::timeout(PATIENCE, body).await }).ok()??;
+        serde_json::from_slice(&body.to_bytes()).ok()
+    }
+}
+
+/// An image goes by its reference, as people write it.
+fn name(object: &Value) -> Option<&str> {
+    object["spec"]["reference"].as_str().map(images::short_name).or(object["metadata"]["name"].as_str())
+}

@@ -1,0 +1,151 @@
+//! `skein explain`: the fields of a kind, from the schema in this binary. No agent is asked.
+//!
+//! Decides how types and flags of fields read.
+
+use api::kinds::Kind;
+use api::schema::{Field, Schema, Shape, Type};
+use clap::Args;
+
+use super::line::nearest;
+use super::{CommandError, words};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Explain {
+    /// A kind, or a field of it: pod.spec.containers
+    path: String,
+    /// Also the fields of the fields.
+    #[arg(long)]
+    recursive: bool,
+}
+
+impl Explain {
+    pub fn run(self) -> Result<(), CommandError> {
+        output::print(&self.page()?);
+        Ok(())
+    }
+
+    fn page(&self) -> Result<String, CommandError> {
+        let (kind, field, inside) = find(&self.path)?;
+        let mut page = format!("KIND:      {}\nVERSION:   {}\n", kind.kind, kind.api_version());
+        if let Some(field) = field {
+            page += &format!("FIELD:     {}\n", cells(field, 0).join(" ").trim_end());
+        }
+        if kind.idle {
+            page += "NOTE:      objects of this kind are kept, and have no effect in this release\n";
+        }
+        if let Some(inside) = inside {
+            let mut rows = Vec::new();
+            self.list(inside, &[], &mut rows);
+            page += &format!("\n{}", output::layout(&["FIELDS:", "", ""].map(String::from), &rows));
+        }
+        Ok(page)
+    }
+
+    /// A type that holds itself, by way of those `above`, is opened once.
+    fn list(&self, of: &Type, above: &[&Shape], rows: &mut Vec<Vec<String>>) {
+        for field in of.fields.values() {
+            rows.push(cells(field, above.len() + 1));
+            if let Some(inside) =
+                held(&field.shape).filter(|_| self.recursive && !above.contains(&&field.shape))
+            {
+                self.list(inside, &[above, &[&field.shape]].concat(), rows);
+            }
+        }
+    }
+}
+
+/// The kind of a path, its last field, and the type that this holds.
+type Found = (&'static Kind, Option<&'static Field>, Option<&'static Type>);
+
+fn find(path: &str) -> Result<Found, CommandError> {
+    let (word, rest) = path.split_once('.').unwrap_or((path, ""));
+    let kind = words::kind(word)?;
+    let rest = rest.strip_prefix(kind.group).unwrap_or(rest);
+    let (mut at, mut last, mut inside) = (word.to_string(), None, Schema::get().lookup(kind.type_name));
+    for name in rest.split('.').filter(|name| !name.is_empty()) {
+        let Some(field) = inside.and_then(|inside| inside.fields.get(name)) else {
+            let advice = match nearest(name, names(inside)) {
+                Some(near) => format!("did you mean {near}?"),
+                None => format!("'skein explain {at}' shows what it has"),
+            };
+            return Err(CommandError::Usage(format!("{at} has no field \"{name}\": {advice}")));
+        };
+        (at, last, inside) = (format!("{at}.{name}"), Some(field), held(&field.shape));
+    }
+    Ok((kind, last, inside))
+}
+
+fn names(of: Option<&Type>) -> impl Iterator<Item = &str> {
+    of.into_iter().flat_map(|of| of.fields.keys()).map(String::as_str)
+}
+
+/// The paths that are one field longer.
+pub fn below(path: &str) -> Vec<String> {
+    names(find(path).ok().and_then(|(_, _, inside)| inside)).map(|name| format!("{path}.{name}")).collect()
+}
+
+fn held(shape: &Shape) -> Option<&'static Type> {
+    match shape {
+        Shape::List(item) | Shape::Map(item) => held(item),
+        _ => Schema::get().of(shape),
+    }
+}
+
+fn cells(field: &Field, depth: usize) -> Vec<String> {
+    let default = field.default.as_ref().filter(|value| !value.is_object());
+    let effect = if field.barred { "keeps a pod from starting" } else { "has no effect" };
+    let idle = field.idle.as_deref().map(|usual| match usual {
+        "" => format!("{effect} in this release"),
+        usual => format!("anything but {usual} {effect} in this release"),
+    });
+    let notes =
+        [field.required.then(|| "required".into()), default.map(|value| format!("default {value}")), idle];
+    let notes: Vec<String> = notes.into_iter().flatten().collect();
+    vec!["  ".repeat(depth) + &field.name, format!("<{}>", spelled(&field.shape)), notes.join("; ")]
+}
+
+fn spelled(shape: &Shape) -> String {
+    let word = match shape {
+        Shape::List(item) => return format!("[]{}", spelled(item)),
+        Shape::Map(item) => return format!("map[string]{}", spelled(item)),
+        Shape::Type(name) => name.rsplit('.').next().unwrap_or(name),
+        Shape::String => "string",
+        Shape::Int32 | Shape::Int64 => "integer",
+        Shape::Number => "number",
+        Shape::Bool => "boolean",
+        Shape::Bytes => "base64",
+        Shape::Time | Shape::MicroTime => "time",
+        Shape::Quantity => "quantity",
+        Shape::IntOrString => "integer or string",
+        Shape::Any => "any",
+    };
+    word.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn said(path: &str) -> String {
+        Explain { path: path.into(), recursive: true }.page().unwrap_or_else(|error| error.to_string())
+    }
+
+    #[test]
+    fn every_kind_is_explained_by_its_full_name() {
+        for kind in &api::kinds::KINDS {
+            assert!(said(&kind.resource()).contains("\n    labels "), "{}", kind.kind);
+        }
+    }
+
+    #[test]
+    fn a_path_leads_through_lists_and_a_wrong_one_is_told_where() {
+        assert!(said("po.spec.containers.name").ends_with("name <string> required\n"));
+        assert!(said("deployments.apps.spec.replicas").ends_with("<integer> default 1\n"));
+        assert_eq!(
+            said("po.spec.contianers"),
+            "po.spec has no field \"contianers\": did you mean containers?"
+        );
+        assert!(said("po.kind.x").contains("'skein explain po.kind'"));
+    }
+}

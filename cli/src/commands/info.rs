@@ -1,0 +1,36 @@
+//! `skein info`: the sums of the cluster, above its status.
+//!
+//! Decides what is counted: containers of all namespaces, and each image once, however many names it has.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::top::capacity;
+use super::{CommandError, Output, cluster, words};
+use crate::client::Client;
+
+pub async fn run(client: &Client) -> Result<(), CommandError> {
+    let all = async |word: &str| Ok::<_, CommandError>(client.get(&words::kind(word)?.path(None)).await?);
+    let (nodes, pods, images) = (all("nodes").await?, all("pods").await?, all("images").await?);
+    let (nodes, pods, images) = (list(&nodes["items"]), list(&pods["items"]), list(&images["items"]));
+    let cpus = nodes.iter().map(|node| capacity(node, "cpu").units()).fold(0, i64::saturating_add);
+    let memory = nodes.iter().map(|node| capacity(node, "memory").units()).fold(0, i64::saturating_add);
+    let containers: usize = pods.iter().map(|pod| list(&pod["spec"]["containers"]).len()).sum();
+    let statuses = pods.iter().flat_map(|pod| list(&pod["status"]["containerStatuses"]));
+    let running = statuses.filter(|status| status["state"]["running"].is_object()).count();
+    let digests: BTreeSet<_> = images.iter().map(|image| image["spec"]["digest"].as_str()).collect();
+    println!("skein:     {} (Kubernetes API {})", env!("CARGO_PKG_VERSION"), api::KUBERNETES_VERSION);
+    println!(
+        "Machines:  {}, with {cpus} processors and {} of memory",
+        nodes.len(),
+        api::tables::bytes(memory)
+    );
+    println!("Pods:      {}; {running} of their {containers} containers run", pods.len());
+    println!("Images:    {}", digests.len());
+    cluster::status(client, &Output { format: None }).await
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}

@@ -1,0 +1,139 @@
+//! `skein taint`.
+//!
+//! Decides what `KEY=VALUE:EFFECT`, `KEY:EFFECT-` and `KEY-` do to the taints of a node.
+
+use api::names;
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::{CommandError, change, things, words};
+use crate::client::Client;
+
+const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+const FORMS: &str =
+    "KEY=VALUE:EFFECT sets a taint and KEY- removes it; EFFECT is NoSchedule, PreferNoSchedule or NoExecute";
+/// Tries to write beside the node's agent and the leader, which set taints of their own.
+const TRIES: usize = 5;
+
+#[derive(Debug, Args)]
+pub struct Taint {
+    /// nodes NAME, node/NAME or the name alone; then KEY=VALUE:EFFECT to set, KEY:EFFECT- or KEY- to remove.
+    #[arg(required = true)]
+    words: Vec<String>,
+    #[command(flatten)]
+    among: things::Among,
+    /// Also where it has another value.
+    #[arg(long)]
+    overwrite: bool,
+}
+
+impl Taint {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let (wishes, named): (Vec<&str>, Vec<&str>) = self
+            .words
+            .iter()
+            .map(String::as_str)
+            .partition(|word| word.contains([':', '=']) || word.ends_with('-'));
+        if wishes.is_empty() {
+            return Err(CommandError::Usage(FORMS.into()));
+        }
+        let is_kind = |word: &str| words::kind(word).is_ok_and(|kind| kind.kind == "Node");
+        let names = named.iter().skip(usize::from(named.first().is_some_and(|word| is_kind(word))));
+        let names = names.map(|word| {
+            word.split_once('/').filter(|(kind, _)| is_kind(kind)).map_or(*word, |(_, name)| name)
+        });
+        let typed: Vec<String> = std::iter::once("nodes").chain(names).map(String::from).collect();
+        let mut refusals = Vec::new();
+        for (_, node) in self.among.objects(client, "", &typed).await? {
+            let name = node["metadata"]["name"].as_str().unwrap_or("");
+            match self.write(client, name, &wishes).await {
+                Ok(false) => println!("node/{name} is so already"),
+                Ok(true) if wishes.iter().all(|wish| wish.ends_with('-')) => {
+                    println!("node/{name} untainted")
+                }
+                Ok(true) => println!("node/{name} tainted"),
+                Err(error) => refusals.push(format!("node/{name}: {error}")),
+            }
+        }
+        if refusals.is_empty() { Ok(()) } else { Err(CommandError::Usage(refusals.join("\n  "))) }
+    }
+
+    /// Whether it changed the node.
+    async fn write(&self, client: &Client, name: &str, wishes: &[&str]) -> Result<bool, CommandError> {
+        let kind = words::kind("nodes")?;
+        for _ in 0..TRIES {
+            let node = client.get(&words::path(kind, "", name)).await?;
+            let mut taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
+            for wish in wishes {
+                follow(&mut taints, wish, self.overwrite).map_err(CommandError::Usage)?;
+            }
+            let (version, taints) =
+                (&node["metadata"]["resourceVersion"], (!taints.is_empty()).then_some(taints));
+            let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+            match change::send(client, (kind, &node), "merge-patch", &patch).await {
+                Err(CommandError::Client(error)) if error.code() == Some(409) => {}
+                written => return written,
+            }
+        }
+        Err(CommandError::Usage("it changes all the time: try again".into()))
+    }
+}
+
+fn follow(taints: &mut Vec<Value>, wish: &str, overwrite: bool) -> Result<(), String> {
+    let (text, removes) = wish.strip_suffix('-').map_or((wish, false), |text| (text, true));
+    let (pair, effect) = text.split_once(':').unwrap_or((text, ""));
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    if !(EFFECTS.contains(&effect) || removes && effect.is_empty()) {
+        return Err(format!("\"{wish}\" is no taint: {FORMS}"));
+    }
+    if !removes && !(names::is_label_key(key) && names::is_label_value(value)) {
+        return Err(format!(
+            "\"{wish}\" is no taint: key and value have up to 63 letters, digits, '-', '_' and '.', as in labels"
+        ));
+    }
+    let is_meant = |taint: &Value| taint["key"] == key && (effect.is_empty() || taint["effect"] == effect);
+    match taints.iter().find(|taint| is_meant(taint)).map(|taint| taint["value"].as_str().unwrap_or("")) {
+        None if removes => return Err(format!("it has no taint {text}")),
+        Some(old) if !removes && old == value => return Ok(()),
+        Some(old) if !removes && !overwrite => {
+            return Err(format!("it has {key}={old}:{effect}: --overwrite changes it"));
+        }
+        _ => taints.retain(|taint| !is_meant(taint)),
+    }
+    match value {
+        _ if removes => {}
+        "" => taints.push(json!({"key": key, "effect": effect})),
+        _ => taints.push(json!({"key": key, "value": value, "effect": effect})),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_taint_is_known_by_key_and_effect() {
+        let mut taints = Vec::new();
+        for wish in ["a=1:NoSchedule", "a=1:NoSchedule", "a:NoExecute", "x.y/b:NoSchedule", "x.y/b:NoExecute"]
+        {
+            follow(&mut taints, wish, false).unwrap();
+        }
+        for wrong in [
+            "a=2:NoSchedule",
+            "c-",
+            "a:PreferNoSchedule-",
+            "c=1",
+            "c:Never",
+            ":NoSchedule",
+            "c=d e:NoExecute",
+        ] {
+            assert!(follow(&mut taints, wrong, false).is_err(), "{wrong}");
+        }
+        assert_eq!(taints.len(), 4);
+        for wish in ["a=2:NoSchedule", "a:NoExecute-", "x.y/b-"] {
+            follow(&mut taints, wish, true).unwrap();
+        }
+        assert_eq!(taints, [json!({"key": "a", "value": "2", "effect": "NoSchedule"})]);
+    }
+}

@@ -1,0 +1,201 @@
+//! `skein top`: kubectl's for nodes and pods, docker's for any other word.
+//!
+//! Decides how figures read: thousandths of a processor between two looks a second apart, and MiB.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use api::kinds::Kind;
+use api::quantity::Quantity;
+use clap::{Args, ValueEnum};
+use futures_util::{StreamExt, stream};
+use serde_json::Value;
+
+use super::{CommandError, Scope, containers, words};
+use crate::client::{Client, escape};
+use crate::output;
+
+const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+/// For a machine's answer.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Rows that are measured at a time.
+const AT_ONCE: usize = 128;
+
+#[derive(Debug, Args)]
+pub struct Top {
+    /// 'nodes' or 'pods', with names if not all are meant; or a container (pod/NAME, if it is called like those).
+    #[arg(required = true)]
+    words: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+    /// Pods of all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+    /// Those with these labels.
+    #[arg(short = 'l', long)]
+    selector: Option<String>,
+    /// A line for each container of a pod.
+    #[arg(long)]
+    containers: bool,
+    /// Who uses most comes first.
+    #[arg(long, value_enum)]
+    sort_by: Option<Figure>,
+    /// Without the line of titles.
+    #[arg(long)]
+    no_headers: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Figure {
+    Cpu,
+    Memory,
+}
+
+#[derive(Clone, Copy)]
+struct Used {
+    cpu_millis: u64,
+    memory_bytes: u64,
+}
+
+struct Row {
+    names: Vec<String>,
+    /// Where the figures are that add up to it.
+    paths: Vec<String>,
+    /// All that a node has.
+    whole: Option<Used>,
+}
+
+impl Top {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let kind = self.words.first().and_then(|word| Kind::by_user_word(word));
+        match (kind.filter(|kind| ["Node", "Pod"].contains(&kind.kind)), self.words.as_slice()) {
+            (Some(kind), [_, names @ ..]) => self.show(client, kind, names).await,
+            (_, [name]) => {
+                containers::Top { container: name.clone(), namespace: self.scope.namespace }.run(client).await
+            }
+            _ => Err(CommandError::Usage(
+                "write 'skein top nodes', 'skein top pods' or 'skein top CONTAINER'".into(),
+            )),
+        }
+    }
+
+    async fn show(&self, client: &Client, kind: &Kind, names: &[String]) -> Result<(), CommandError> {
+        let objects = self.objects(client, kind, names).await?;
+        let (headers, rows): (Vec<String>, Vec<Row>) = if kind.namespaced {
+            let mut headers = self.names("NAMESPACE", if self.containers { "POD" } else { "NAME" }, "NAME");
+            headers.extend(["CPU(cores)", "MEMORY(bytes)"].map(String::from));
+            (headers, objects.iter().flat_map(|pod| self.of_pod(pod)).collect())
+        } else {
+            let headers = ["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"];
+            (headers.map(String::from).into(), objects.iter().map(of_node).collect())
+        };
+        if rows.is_empty() {
+            eprintln!("No such {0} run: 'skein get {0} -A' lists what there is.", kind.plural);
+            return Ok(());
+        }
+        let measured = stream::iter(rows).map(async |row| (measure(client, &row.paths).await, row));
+        let mut measured: Vec<_> = measured.buffered(AT_ONCE).collect().await;
+        measured.sort_by_key(|(used, _)| {
+            Reverse(used.zip(self.sort_by).map(|(used, figure)| match figure {
+                Figure::Cpu => used.cpu_millis,
+                Figure::Memory => used.memory_bytes,
+            }))
+        });
+        let rows: Vec<Vec<String>> = measured.into_iter().map(|(used, row)| cells(row, used)).collect();
+        output::layout(&headers, &rows)
+            .split_inclusive('\n')
+            .skip(usize::from(self.no_headers))
+            .for_each(output::print);
+        Ok(())
+    }
+
+    async fn objects(
+        &self,
+        client: &Client,
+        kind: &Kind,
+        names: &[String],
+    ) -> Result<Vec<Value>, CommandError> {
+        if names.is_empty() {
+            let path = kind.path((!self.all_namespaces).then_some(&self.scope.namespace));
+            let selector = escape(self.selector.as_deref().unwrap_or(""));
+            let list = client.get(&format!("{path}?labelSelector={selector}")).await?;
+            return Ok(list["items"].as_array().cloned().unwrap_or_default());
+        }
+        let mut found = Vec::new();
+        for name in names {
+            found.push(client.get(&words::path(kind, &self.scope.namespace, name)).await?);
+        }
+        Ok(found)
+    }
+
+    /// Those of the three that have a column.
+    fn names(&self, namespace: &str, pod: &str, container: &str) -> Vec<String> {
+        let names =
+            [self.all_namespaces.then_some(namespace), Some(pod), self.containers.then_some(container)];
+        names.into_iter().flatten().map(String::from).collect()
+    }
+
+    fn of_pod(&self, pod: &Value) -> Vec<Row> {
+        let [namespace, name] =
+            ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""));
+        let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
+        let statuses = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
+        let running = statuses.filter(|status| status["state"]["running"].is_object());
+        let running: Vec<&str> = running.filter_map(|status| status["name"].as_str()).collect();
+        let path =
+            |container: &&str| format!("/skein/v1/containers/{namespace}/{name}/usage?container={container}");
+        let row = |together: &[&str]| Row {
+            names: self.names(namespace, name, &together.concat()),
+            paths: together.iter().map(path).collect(),
+            whole: None,
+        };
+        running.chunk_by(|_, _| !self.containers).map(row).collect()
+    }
+}
+
+/// What a node has of `cpu` or `memory`.
+pub fn capacity(node: &Value, resource: &str) -> Quantity {
+    Quantity::parse(node["status"]["capacity"][resource].as_str().unwrap_or("")).unwrap_or(Quantity(0))
+}
+
+fn of_node(node: &Value) -> Row {
+    let name = node["metadata"]["name"].as_str().unwrap_or("");
+    let whole = Used {
+        cpu_millis: capacity(node, "cpu").millis().unsigned_abs(),
+        memory_bytes: capacity(node, "memory").units().unsigned_abs(),
+    };
+    Row { names: vec![name.into()], paths: vec![format!("/skein/v1/nodes/{name}/usage")], whole: Some(whole) }
+}
+
+/// None where the machine does not answer.
+async fn measure(client: &Client, paths: &[String]) -> Option<Used> {
+    let look = async || {
+        let (mut cpu_ns, mut memory_bytes) = (0_u64, 0);
+        for path in paths {
+            let usage = tokio::time::timeout(PATIENCE, client.get(path)).await.ok()?.ok()?;
+            cpu_ns += usage["cpu_ns"].as_u64()?;
+            memory_bytes += usage["memory_bytes"].as_u64()?;
+        }
+        Some((::agent::clock::monotonic(), cpu_ns, memory_bytes))
+    };
+    let (began, before_ns, _) = look().await?;
+    tokio::time::sleep(BETWEEN_LOOKS).await;
+    let (ended, after_ns, memory_bytes) = look().await?;
+    let between_us = u64::try_from(ended.duration_since(began).as_micros()).ok()?;
+    Some(Used { cpu_millis: after_ns.saturating_sub(before_ns).checked_div(between_us)?, memory_bytes })
+}
+
+fn cells(row: Row, used: Option<Used>) -> Vec<String> {
+    let cell = |number: Option<u64>, unit: &str| {
+        number.map_or("<unknown>".into(), |number| format!("{number}{unit}"))
+    };
+    let share =
+        |part: Option<u64>, whole: u64| cell(part.and_then(|part| (part * 100).checked_div(whole)), "%");
+    let (cpu, memory) = used.map(|used| (used.cpu_millis, used.memory_bytes)).unzip();
+    let mut cells = row.names;
+    cells.push(cell(cpu, "m"));
+    cells.extend(row.whole.map(|whole| share(cpu, whole.cpu_millis)));
+    cells.push(cell(memory.map(|bytes| bytes.div_ceil(1 << 20)), "Mi"));
+    cells.extend(row.whole.map(|whole| share(memory, whole.memory_bytes)));
+    cells
+}

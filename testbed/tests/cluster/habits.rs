@@ -127,3 +127,52 @@ pub fn objects_are_made_exposed_and_waited_for_by_words(world: &World) {
     // Its servers do not listen to signals.
     world.run(0, &["skein", "delete", "namespace", "typed", "--no-wait"]);
 }
+
+/// What the lines of the list find in their shell.
+const SHELL: &str = r#"
+skein() { command skein -n "$NS" "$@"; }
+tab() {
+    unset -f skein
+    source <(skein completion bash)
+    COMP_LINE=$1 COMP_POINT=${#1} _skein skein "${1##*[ :=]}"
+    printf '[%s]' "${COMPREPLY[@]}"
+}"#;
+
+/// Types the paragraph of `habits.txt` with this title, and names every line that is answered otherwise.
+fn type_list(world: &World, title: &str, namespace: &str) {
+    world.own_maps(namespace);
+    let directory = world.host(0).srv_path().join(namespace);
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(directory.join("web.yaml"), app("web", 1).to_string()).unwrap();
+    let paragraph = include_str!("habits.txt").split("\n\n").find(|text| text.starts_with(title)).unwrap();
+    let mut wrong = Vec::new();
+    for line in paragraph.lines().filter(|line| !line.starts_with('#')) {
+        let (code, rest) = line.split_once(' ').unwrap();
+        let (typed, expected) = rest.split_once(" => ").unwrap_or((rest, ""));
+        let script = format!("NS={namespace}; cd /srv/$NS {SHELL}\n{typed}");
+        let output = world.host(0).run(["bash", "-c", &script]).unwrap();
+        let said = format!("{}{}", output.stdout, output.stderr);
+        if output.code() != code.parse().ok() || !said.contains(expected) {
+            wrong.push(format!("{line}\n{:?} {said}", output.code()));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    world.run(0, &["skein", "delete", "namespace", namespace, "--no-wait"]);
+}
+
+pub fn what_users_of_docker_and_its_peers_type_works_or_names_what_does(world: &World) {
+    type_list(world, "# docker", "of-docker");
+}
+
+pub fn what_users_of_kubectl_type_works_or_names_what_does(world: &World) {
+    type_list(world, "# kubectl: files", "of-kubectl");
+}
+
+#[test]
+fn machines_say_what_comes_next_and_are_tainted_and_drained_by_kubectls_words() {
+    let world = World::bare(2, "habits");
+    assert!(world.run(0, &["skein", "init"]).contains("skein apply -f FILE"));
+    world.load_image(0);
+    type_list(&world, "# kubectl: machines", "of-machines");
+    assert!(world.host(1).ok(world.join_words(0)).unwrap().contains("skein cluster status"));
+}

@@ -52,6 +52,8 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         create::what_nothing_acts_upon_is_kept_as_it_was_applied,
         create::kubectl_auth_says_who_asks_and_what_is_allowed,
         create::a_body_that_cannot_be_read_is_answered_with_why,
+        habits::what_users_of_docker_and_its_peers_type_works_or_names_what_does,
+        habits::what_users_of_kubectl_type_works_or_names_what_does,
         habits::things_are_found_by_their_names_alone,
         habits::objects_are_made_exposed_and_waited_for_by_words,
         habits::what_is_there_is_changed_by_words,

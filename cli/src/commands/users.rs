@@ -53,7 +53,7 @@ impl User {
                 let user =
                     json!({"name": name, "password": password(password_stdin)?, "administrator": admin});
                 send(client, Method::POST, "/skein/v1/users", &user).await?;
-                println!("user {name} added: 'podman login {OWN_REGISTRY} -u {name}' lets him in");
+                println!("user {name} added: 'podman login {OWN_REGISTRY} -u {name}' logs in");
                 if has_images(client, |path| path.starts_with(&format!("{name}/"))).await? {
                     output::warn(&format!("there are repositories below {name}/ already: they are his now"));
                 }

@@ -6,6 +6,7 @@
 mod challenge;
 mod http;
 mod keys;
+mod pause;
 mod places;
 mod push;
 mod tokens;
@@ -48,7 +49,7 @@ pub enum RegistryError {
     #[error("registry {registry} has no {what}: look for a slip in the image's name or tag")]
     NotFound { registry: String, what: String },
     #[error(
-        "registry {registry} gives {path} only to users that it knows (unauthorized), or has no such image: 'skein login {registry}' is for 'skein pull', and pods need more: name a pull secret in the pod's imagePullSecrets ('kubectl create secret docker-registry' makes one)"
+        "registry {registry} gives {path} only to users that it knows (unauthorized), or has no such image: 'skein login {registry}' is for 'skein pull', and pods need more: name a pull secret in the pod's imagePullSecrets ('skein create secret docker-registry' makes one)"
     )]
     Anonymous { registry: String, path: String },
     #[error(
@@ -73,8 +74,8 @@ pub enum RegistryError {
     Unresolved { host: String, why: String },
     #[error("registry {at} cannot be reached: {why}")]
     Unreachable { at: String, why: String },
-    #[error("registry {at} answers {status}: {said}")]
-    Refused { at: String, status: StatusCode, said: String },
+    #[error("registry {at} answers {status}: {said}{}", pause::told(.pause))]
+    Refused { at: String, status: StatusCode, said: String, pause: Option<Duration> },
     #[error("registry {at} cannot be understood: {why}")]
     Nonsense { at: String, why: String },
     #[error("registry {registry} has {path} not for this machine's platform (linux/{platform})")]
@@ -106,7 +107,13 @@ impl RegistryError {
                 | Self::NoSuchUser { .. }
                 | Self::WrongPlatform { .. }
                 | Self::Manifest { .. }
+                | Self::Refused { pause: Some(_), .. }
         )
+    }
+
+    /// How long the registry wants to be left alone, if it says so.
+    pub fn pause(&self) -> Option<Duration> {
+        if let Self::Refused { pause, .. } = self.last() { *pause } else { None }
     }
 
     /// What the registry itself said.
@@ -116,7 +123,7 @@ impl RegistryError {
 
     /// Whether the line may only have been broken.
     fn is_passing(&self) -> bool {
-        matches!(self.last(), Self::Unreachable { .. } | Self::Refused { .. })
+        matches!(self.last(), Self::Unreachable { .. } | Self::Refused { pause: None, .. })
     }
 
     fn is_denial(&self) -> bool {
@@ -308,8 +315,26 @@ impl Registry {
         Ok(Document { digest: Digest::of(&bytes), bytes, media_type })
     }
 
-    /// Asks one server after the other. What the last one said is told, and what kept a mirror from helping.
+    /// Asks again after the short pauses that the registry wants.
     async fn ask(
+        &self,
+        method: &Method,
+        what: &str,
+        headers: &[(HeaderName, String)],
+        resolving: bool,
+    ) -> Result<Response<Incoming>, RegistryError> {
+        for _ in 0..pause::SAT_OUT {
+            let answer = self.ask_each(method, what, headers, resolving).await;
+            match answer.as_ref().err().and_then(RegistryError::pause) {
+                Some(pause) if pause <= pause::SHORT => tokio::time::sleep(pause).await,
+                _ => return answer,
+            }
+        }
+        self.ask_each(method, what, headers, resolving).await
+    }
+
+    /// Asks one server after the other. What the last one said is told, and what kept a mirror from helping.
+    async fn ask_each(
         &self,
         method: &Method,
         what: &str,
@@ -407,8 +432,9 @@ impl Registry {
                 Err(RegistryError::NotFound { registry, what })
             }
             _ => {
+                let pause = pause::asked(answer.headers());
                 let said = http::whole(answer.into_body(), &self.name, ANSWER_MAX).await.unwrap_or_default();
-                Err(RegistryError::Refused { at: self.name.clone(), status, said: told(&said) })
+                Err(RegistryError::Refused { at: self.name.clone(), status, said: told(&said), pause })
             }
         }
     }

@@ -49,6 +49,8 @@ mod observers;
 mod ports;
 #[path = "cluster/probes.rs"]
 mod probes;
+#[path = "cluster/pulls.rs"]
+mod pulls;
 #[path = "cluster/pushes.rs"]
 mod pushes;
 #[path = "cluster/rebuild.rs"]

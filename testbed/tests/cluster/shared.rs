@@ -75,6 +75,7 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         images::layers_that_lead_out_of_their_image_are_named_and_write_nothing,
         images::a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_starts_the_pod,
         images::a_pod_gets_its_image_from_the_registry_that_it_names,
+        crate::pulls::a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_says,
         image_verbs::images_go_to_a_registry_into_archives_and_back_by_dockers_words,
         distribution::the_registry_keeps_to_its_specification,
         registry::what_is_pushed_to_one_machine_is_pulled_from_the_others,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::Object;
 use api::reference::OWN_REGISTRY;
@@ -72,9 +72,17 @@ pub(super) struct Pulls {
     running: Mutex<BTreeMap<Vec<u8>, Running>>,
     /// Registries that did not answer, and until when they are left alone.
     silent: Mutex<BTreeMap<String, u64>>,
+    /// Wishes at which a registry asked for a pause: until when, and what it said.
+    paused: Mutex<BTreeMap<Vec<u8>, (u64, String)>>,
 }
 
 impl Pulls {
+    fn paused(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, (u64, String)>> {
+        let mut paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
+        paused.retain(|_, (until, _)| clock::millis() < *until);
+        paused
+    }
+
     fn is_silent(&self, registry: &str) -> bool {
         let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
         silent.get(registry).is_some_and(|until| clock::millis() < *until)
@@ -193,6 +201,9 @@ impl Images {
                 settled: false,
             });
         }
+        if let Some((_, why)) = self.pulls.paused().get(&wish.key()).filter(|_| !wish.typed) {
+            return Err(Refusal { why: why.clone(), settled: true });
+        }
         let pulled = async {
             let registry = Registry::new(&reference, Path::new(PLACES), &wish.keys)?;
             if let Some(known) = known
@@ -210,6 +221,12 @@ impl Images {
         };
         pulled.await.map_err(|error: PullError| {
             let settled = matches!(&error, PullError::Registry(error) if error.is_settled());
+            if let PullError::Registry(error) = &error
+                && let Some(pause) = error.pause()
+            {
+                let until = clock::millis() + pause.as_secs() * 1000;
+                self.pulls.paused().insert(wish.key(), (until, error.to_string()));
+            }
             if !settled {
                 let mut silent = self.pulls.silent.lock().unwrap_or_else(PoisonError::into_inner);
                 silent.insert(host, clock::millis() + SILENT_MS);

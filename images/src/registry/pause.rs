@@ -1,0 +1,44 @@
+//! How long a registry wants to be left alone: `Retry-After` (RFC 9110, 10.2.3).
+//!
+//! Decides how much of it is believed. A date counts from the answer's own, so no clocks need to agree.
+
+use std::time::Duration;
+
+use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
+
+/// A pull sits out pauses up to this length, so many for one request; any other ends it.
+pub const SHORT: Duration = Duration::from_secs(10);
+pub const SAT_OUT: usize = 3;
+const LONGEST: Duration = Duration::from_secs(3600);
+
+pub fn asked(headers: &HeaderMap) -> Option<Duration> {
+    let text = |name| headers.get(name)?.to_str().ok();
+    let date = |name| httpdate::parse_http_date(text(name)?).ok();
+    let seconds = text(RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
+    let pause = seconds.or_else(|| date(RETRY_AFTER)?.duration_since(date(DATE)?).ok())?;
+    (!pause.is_zero()).then_some(pause.min(LONGEST))
+}
+
+/// For the end of a message.
+pub fn told(pause: &Option<Duration>) -> String {
+    pause.map(|pause| format!(" (it asks for a pause of {} s)", pause.as_secs())).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_is_seconds_or_a_date_and_an_hour_at_most() {
+        let seconds = |text: &str| {
+            let headers = [(RETRY_AFTER, text), (DATE, "Thu, 01 Jan 2026 10:00:00 GMT")];
+            let headers = headers.into_iter().map(|(name, text)| (name, text.parse().unwrap())).collect();
+            asked(&headers).map(|pause| pause.as_secs())
+        };
+        assert_eq!(
+            ["7", "Thu, 01 Jan 2026 10:02:00 GMT", "99999999999"].map(seconds),
+            [7, 120, 3600].map(Some)
+        );
+        assert_eq!(["0", "-1", "soon", "Thu, 01 Jan 2026 09:00:00 GMT"].map(seconds), [None; 4]);
+    }
+}

@@ -1,0 +1,89 @@
+//! How often a registry is asked, seen by one that counts.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+
+use crate::images::{files, image_with};
+use crate::world::{World, pod};
+
+/// Has `app:1` after a short pause, wants a long one for `app:busy`, and `app:huge` fits on no disk.
+struct Counting {
+    listener: TcpListener,
+    files: Vec<(String, Vec<u8>)>,
+    /// The last part of each path.
+    asked: Vec<String>,
+}
+
+impl Counting {
+    fn file(&self, name: &str) -> &[u8] {
+        &self.files.iter().find(|(path, _)| path.ends_with(name.trim_start_matches("sha256:"))).unwrap().1
+    }
+
+    fn manifest(&self) -> Value {
+        let index: Value = serde_json::from_slice(self.file("index.json")).unwrap();
+        serde_json::from_slice(self.file(index["manifests"][0]["digest"].as_str().unwrap())).unwrap()
+    }
+
+    fn times(&self, name: &str) -> usize {
+        self.asked.iter().filter(|asked| *asked == name).count()
+    }
+
+    fn answer_who_waits(&mut self) {
+        while let Ok((mut stream, _)) = self.listener.accept() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let Some(name) = head.split(' ').nth(1).and_then(|path| path.rsplit('/').next()) else {
+                continue;
+            };
+            let mut manifest = self.manifest();
+            let (status, body) = match name {
+                "busy" => ("429 Too Many Requests\r\nRetry-After: 600", Vec::new()),
+                "1" if self.times("1") == 0 => ("429 Too Many Requests\r\nRetry-After: 1", Vec::new()),
+                "1" => ("200 OK", manifest.to_string().into()),
+                "huge" => {
+                    manifest["layers"][0]["size"] = json!(1_u64 << 50);
+                    ("200 OK", manifest.to_string().into())
+                }
+                blob => ("200 OK", self.file(blob).into()),
+            };
+            let head =
+                format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+            stream.write_all(&[head.into_bytes(), body].concat()).unwrap();
+            self.asked.push(name.into());
+        }
+    }
+}
+
+pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_says(world: &World) {
+    let listener = world.host(0).within(|| TcpListener::bind((world.host(0).address(), 0))).unwrap().unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let at = listener.local_addr().unwrap();
+    let files = files(&image_with("www/counted", b"counted", "counted:1"));
+    let mut registry = Counting { listener, files, asked: Vec::new() };
+    let folder = format!("/etc/skein/certs.d/{at}");
+    let line = format!("mkdir -p {folder} && echo 'server = \"http://{at}\"' > {folder}/hosts.toml");
+    (0..3).for_each(|host| drop(world.run(host, &["sh", "-c", &line])));
+    let pods = world.own_maps("counted").replace("configmaps", "pods");
+    let mut run = |tag: &str, hosts: &[usize], words: &str| {
+        for host in hosts {
+            let mut pod = pod(&format!("{tag}-{host}"), "true", "Never");
+            pod["spec"]["containers"][0]["image"] = json!(format!("{at}/app:{tag}"));
+            pod["spec"]["nodeName"] = json!(world.host(*host).name());
+            world.api(0).post(&pods, &pod).unwrap();
+        }
+        world.until(words, || {
+            registry.answer_who_waits();
+            let said = |host| world.api(0).get(&format!("{pods}/{tag}-{host}")).unwrap().to_string();
+            hosts.iter().all(|host| said(host).contains(words))
+        });
+    };
+    run("huge", &[0], "no room: the image has");
+    (0..3).for_each(|host| run("busy", &[host], "a pause of 600 s"));
+    run("1", &[0, 1, 2], "Succeeded");
+    let layer = registry.times(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
+    assert_eq!((registry.times("busy"), registry.times("1"), layer), (1, 2, 1), "{:?}", registry.asked);
+    assert!(!world.run(0, &["skein", "events", "-n", "counted"]).contains("a pause of 1 s"), "it is sat out");
+    world.run(0, &["skein", "delete", "namespace", "counted", "--no-wait"]);
+}

@@ -99,7 +99,7 @@ impl Apply {
             }
             match applier.apply(client, &object).await {
                 Ok(applied) => {
-                    println!("{} {}{note}", words::title(object.kind, &object.name), applied.word(is_dry))
+                    println!("{} {}{note}", words::title(object.kind, &object.name), applied.word())
                 }
                 Err(error @ ClientError::NoAgent { .. }) => return Err(error.into()),
                 Err(error) => {
@@ -127,12 +127,17 @@ pub struct Applied {
 }
 
 impl Applied {
-    fn word(&self, is_dry: bool) -> &'static str {
-        let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+    fn word(&self) -> &'static str {
+        // Controllers may write a status between the two, and a dry run makes no new version.
+        let wanted = |object: &Value| {
+            let mut object = object.clone();
+            object["status"] = Value::Null;
+            object["metadata"]["resourceVersion"] = Value::Null;
+            object
+        };
         match &self.before {
             None => "created",
-            Some(before) if is_dry && *before != self.after => "configured",
-            Some(before) if version(before) == version(&self.after) => "unchanged",
+            Some(before) if wanted(before) == wanted(&self.after) => "unchanged",
             Some(_) => "configured",
         }
     }

@@ -86,7 +86,7 @@ fn follow(taints: &mut Vec<Value>, wish: &str, overwrite: bool) -> Result<(), St
     if !(EFFECTS.contains(&effect) || removes && effect.is_empty()) {
         return Err(format!("\"{wish}\" is no taint: {FORMS}"));
     }
-    if !removes && !(names::is_label_key(key) && names::is_label_value(value)) {
+    if !(removes || names::is_label_key(key) && names::is_label_value(value)) {
         return Err(format!(
             "\"{wish}\" is no taint: key and value have up to 63 letters, digits, '-', '_' and '.', as in labels"
         ));

@@ -87,6 +87,7 @@ fn meaning(group: &str, verb: &str, id: &str) -> Option<Meaning> {
         | (_, "cordon" | "uncordon" | "drain", "names")
         | (_, "taint", "words") => Names(&["nodes"]),
         (_, _, "image" | "images")
+        | (_, "run", "words")
         | (_, "tag", "source")
         | (_, "push", "name")
         | (_, "rmi", "names")

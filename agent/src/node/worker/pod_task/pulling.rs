@@ -42,6 +42,8 @@ pub(super) struct Pulling {
 struct Pull {
     wish: Wish,
     began: u64,
+    /// The digest that the name meant then.
+    before: Option<String>,
     /// It goes on without the pod, too: others may want the image.
     task: JoinHandle<Result<Object, ImageError>>,
 }
@@ -101,7 +103,10 @@ impl PodTask {
     ) -> Result<Digest, ImageError> {
         let known = find(&self.cluster.store.view(), reference);
         if let Some(known) = known.as_ref().filter(|_| policy != "Always") {
-            self.pulling.running.remove(reference);
+            // The state may show the image before its pull has ended.
+            if let Some(pull) = self.pulling.running.remove(reference) {
+                self.tell_pulled(pod, &pull, known);
+            }
             return self.cluster.images.ensure(&self.cluster, known).await;
         }
         // What ran here starts again from what this machine has, though its image was removed from the cluster.
@@ -137,30 +142,39 @@ impl PodTask {
     ) -> Result<Object, ImageError> {
         let mut pull = match self.pulling.running.remove(reference) {
             Some(pull) => pull,
-            None => self.begin(pod, reference, known.is_some()).await?,
+            None => self.begin(pod, reference, known).await?,
         };
         let Ok(pulled) = tokio::time::timeout(SLICE, &mut pull.task).await else {
             self.pulling.running.insert(reference.into(), pull);
             return Err(ImageError::Coming { reference: reference.into() });
         };
-        let took = Duration::from_millis(clock::millis().saturating_sub(pull.began));
+
         let broken =
             |error: JoinError| ImageError::NotPulled { reference: reference.into(), why: error.to_string() };
         let pulled = pulled.map_err(broken).flatten();
         match &pulled {
-            Ok(image)
-                if known.is_none_or(|known| known.text("/spec/digest") != image.text("/spec/digest")) =>
-            {
-                let message = format!("Successfully pulled image \"{reference}\" in {took:.1?}");
-                Report::normal(pods(), pod, "Pulled", &message).send_later(&self.cluster);
-            }
+            Ok(image) => self.tell_pulled(pod, &pull, image),
             Err(ImageError::NotPulled { why, .. }) => self.pulling.failed(pull.wish, why, clock::millis()),
             _ => {}
         }
         pulled
     }
 
-    async fn begin(&mut self, pod: &Object, reference: &str, anew: bool) -> Result<Pull, ImageError> {
+    fn tell_pulled(&self, pod: &Object, pull: &Pull, image: &Object) {
+        if pull.before.as_deref() != Some(image.text("/spec/digest")) {
+            let took = Duration::from_millis(clock::millis().saturating_sub(pull.began));
+            let message = format!("Successfully pulled image \"{}\" in {took:.1?}", pull.wish.reference);
+            Report::normal(pods(), pod, "Pulled", &message).send_later(&self.cluster);
+        }
+    }
+
+    async fn begin(
+        &mut self,
+        pod: &Object,
+        reference: &str,
+        known: Option<&Object>,
+    ) -> Result<Pull, ImageError> {
+        let (anew, before) = (known.is_some(), known.map(|known| known.text("/spec/digest").to_string()));
         named(reference)?;
         let (keys, useless) = self.pull_keys(pod).await;
         let wish = Wish { reference: reference.into(), keys, anew, typed: false };
@@ -177,7 +191,7 @@ impl PodTask {
         }
         let (cluster, wanted) = (self.cluster.clone(), wish.clone());
         let task = clock::spawn(async move { cluster.images.pull(&cluster, &wanted).await });
-        Ok(Pull { wish, began: clock::millis(), task })
+        Ok(Pull { wish, began: clock::millis(), before, task })
     }
 
     /// The credentials that the pod's pull secrets hold, and what is wrong with those that hold none: the image may come all the same.

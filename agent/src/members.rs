@@ -18,7 +18,7 @@ pub(crate) mod versions;
 pub(crate) mod voters;
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use raft_store::{NodeId, Supported, Version, View};
@@ -73,11 +73,6 @@ impl Member {
             oldest: Version(oldest),
             newest: Version(newest),
         })
-    }
-
-    /// First address of the member's block in the default network: its overlay address.
-    pub fn overlay(&self) -> Ipv4Addr {
-        Ipv4Addr::new(10, 42, self.block, 1)
     }
 
     /// The member's block in the default network, as Kubernetes writes it.

@@ -8,6 +8,7 @@ pub(crate) mod delete;
 pub(crate) mod events;
 pub(crate) mod list;
 pub(crate) mod namespace;
+pub(crate) mod network;
 mod pod;
 mod rules;
 pub(crate) mod sealed;

@@ -427,7 +427,7 @@ async fn start(
     let api = listen::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.api_port)).await?;
     let network = Fabric::open(FabricConfig::default()).await?;
     let (runtime, events) = open_runtime(config).await?;
-    let addresses = Addresses::open(&config.run, me.block)?;
+    let addresses = Addresses::open(&config.run)?;
     let boot = identity::next_boot(&config.data)?;
     let roster = Roster::default();
     roster.replace(identity.known.clone());

@@ -75,6 +75,10 @@ pub const LEAVE_SERVICES: Duration = ms(2_000);
 pub const LEAVE_UNASKED: Duration = ms(500);
 /// How long the last connections that were sent to such a pod may take to be answered.
 pub const LEAVE_DRAIN: Duration = ms(100);
+/// A machine that has a load balancer's address asks this often whether it still may, and waits as long for the answer.
+pub const HOLDER_ROUND: Duration = ms(500);
+/// How long a member may take to compare its kernel with the state.
+pub const NETWORK_CHECK: Duration = ms(20_000);
 /// How long the leader is asked for what only it can do: a signature, letting a machine in.
 pub const LEADER_ANSWER: Duration = ms(10_000);
 /// How long a machine that votes no longer keeps its wrap of the keyring: a promotion that is put off is no demotion.

@@ -82,12 +82,5 @@ mod tests {
         let barred = |path: &str| format!("{path} is not supported in this release: the pod cannot start");
         let wanted = ["spec.volumes[0].nfs", "spec.volumes[2].emptyDir.medium"].map(barred);
         assert_eq!(warnings("core.v1.Pod", &json!({"spec": {"volumes": volumes}})), wanted);
-        let service = |policy: &str| {
-            warnings(
-                "core.v1.Service",
-                &json!({"spec": {"externalTrafficPolicy": policy, "sessionAffinity": "None"}}),
-            )
-        };
-        assert_eq!((service("Cluster").len(), service("Local").len()), (0, 1));
     }
 }

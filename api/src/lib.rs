@@ -4,6 +4,7 @@
 //! Decides what a well-formed object is and how it is shown. It must not do IO, read a clock or draw randomness:
 //! callers hand those in.
 
+pub mod balancer;
 pub mod containers;
 pub mod cron;
 pub mod decode;
@@ -19,10 +20,12 @@ pub mod keys;
 pub mod kinds;
 pub mod manifest;
 pub mod names;
+pub mod network;
 pub mod object;
 pub mod older;
 pub mod openapi;
 pub mod patch;
+pub mod prefix;
 pub mod protobuf;
 pub mod quantity;
 pub mod reference;

@@ -67,7 +67,8 @@ pub fn apply(
         }
         PatchFormat::Strategic => {
             object_only(patch)?;
-            strategic::merge(kind.type_name, document, patch)
+            let mended = three_way::mended(kind.type_name, document, patch);
+            strategic::merge(kind.type_name, document, mended.as_ref().unwrap_or(patch))
                 .map_err(|error| ApiError::BadRequest(error.to_string()))
         }
     }

@@ -202,6 +202,8 @@ pub const LEASE: &[Column] = &[NAME, column("Holder"), AGE];
 pub const IMAGE: &[Column] =
     &[NAME, column("Reference"), column("Digest"), column("Size"), number("Holders"), AGE, wide("Hosts")];
 
+pub const NETWORK: &[Column] = &[NAME, column("CIDR"), number("VNI"), AGE];
+pub const ADDRESS_POOL: &[Column] = &[NAME, column("Addresses"), AGE];
 pub const USER: &[Column] = &[NAME, column("Role"), AGE];
 pub const REPOSITORY: &[Column] = &[NAME, column("Read by"), column("Written by"), AGE];
 
@@ -392,6 +394,20 @@ pub fn image(object: &Object, now: Timestamp) -> Vec<Value> {
         created(object, now),
         or_none(hosts),
     ]
+}
+
+pub fn network(object: &Object, now: Timestamp) -> Vec<Value> {
+    vec![
+        json!(object.name()),
+        json!(object.text("/spec/cidr")),
+        json!(object.int("/spec/vni")),
+        created(object, now),
+    ]
+}
+
+pub fn address_pool(object: &Object, now: Timestamp) -> Vec<Value> {
+    let addresses = object.list("/spec/addresses").iter().filter_map(|text| text.as_str().map(String::from));
+    vec![json!(object.name()), or_none(join(addresses)), created(object, now)]
 }
 
 pub fn user(object: &Object, now: Timestamp) -> Vec<Value> {

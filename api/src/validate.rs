@@ -9,6 +9,7 @@ pub mod data;
 pub mod disruption_budget;
 pub mod endpoints;
 pub mod job;
+pub mod network;
 mod placement;
 pub(crate) mod pod;
 pub mod service;

@@ -2,6 +2,7 @@
 //!
 //! Decides what can be typed. The work is in the modules below and in the agent.
 
+mod address_pool;
 mod agent;
 mod answers;
 mod apply;
@@ -28,6 +29,7 @@ mod kubeconfig;
 pub mod line;
 mod logs;
 mod manual;
+mod network;
 mod pods;
 mod port_forward;
 mod rollout;
@@ -199,6 +201,12 @@ enum Command {
     /// Volumes of containers.
     #[command(subcommand)]
     Volume(volume::Volume),
+    /// Networks that are apart from each other.
+    #[command(subcommand, visible_alias = "net")]
+    Network(network::Network),
+    /// Addresses for services of type LoadBalancer.
+    #[command(subcommand)]
+    AddressPool(address_pool::AddressPool),
     /// Images of the cluster.
     #[command(subcommand)]
     Image(image::Image),
@@ -318,6 +326,8 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Prune(prune) => prune.run(&client).await?,
         Command::System(system) => system.run(&client).await?,
         Command::Volume(volume) => volume.run(&client).await?,
+        Command::Network(network) => return network.run(&client).await,
+        Command::AddressPool(pool) => pool.run(&client).await?,
         Command::User(user) => user.run(&client).await?,
         Command::Repository(repository) => repository.run(&client).await?,
         Command::Registry(registry) => registry.run(&client).await?,

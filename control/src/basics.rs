@@ -1,8 +1,9 @@
-//! What every cluster and every namespace has: a service account, the CA's certificate, and the priority classes of system pods.
+//! What every cluster and every namespace has: a service account, the CA's certificate, the default network, and the priority classes of system pods.
 //!
 //! Decides that they are there, and made anew when somebody deletes them. Nothing here acts upon them.
 
 use api::Object;
+use api::network::Network;
 use serde_json::{Value, json};
 
 use super::key::{ObjectKey, row};
@@ -56,6 +57,17 @@ pub fn classes(cx: &Context<'_>) -> Step {
             let class = json!({"metadata": {"name": name}, "value": value, "description": description});
             make(cx, "PriorityClass", "", class, &mut step);
         }
+    }
+    step
+}
+
+/// Makes the object that shows the default network.
+pub fn network(cx: &Context<'_>) -> Step {
+    let mut step = Step::default();
+    let Network { name, cidr, vni, block_size } = Network::default();
+    if cx.known(&ObjectKey::of("Network", "", &name)).is_none() {
+        let spec = json!({"cidr": cidr.to_string(), "vni": vni, "blockSize": block_size});
+        make(cx, "Network", "", json!({"metadata": {"name": name}, "spec": spec}), &mut step);
     }
     step
 }

@@ -7,6 +7,7 @@ mod rolling;
 mod status;
 
 use api::kinds::Kind;
+use api::patch::three_way::APPLIED;
 use api::{Object, keys};
 use serde_json::{Value, json};
 
@@ -20,7 +21,6 @@ const HASH: &str = "pod-template-hash";
 const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Annotations that each object has for itself.
 const OWN: &str = "deployment.kubernetes.io/";
-const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// One of the deployment's sets, as it is and as it should become.
 struct Set {

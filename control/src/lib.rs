@@ -11,6 +11,7 @@
 //! shows it; and the driver proposes with the leader's epoch.
 
 mod api_service;
+mod balancers;
 mod basics;
 mod conditions;
 mod cron_job;
@@ -176,7 +177,8 @@ impl Control {
             Work::DaemonSet(key) => vec![daemon_set::reconcile(&cx, key)],
             Work::CronJob(key) => vec![cron_job::reconcile(&cx, key)],
             Work::Job(key) => vec![job::reconcile(&cx, key)],
-            Work::Classes => vec![volumes::class::reconcile(&cx), basics::classes(&cx)],
+            Work::Classes => vec![volumes::class::reconcile(&cx), basics::classes(&cx), basics::network(&cx)],
+            Work::Balancers => balancers::reconcile(&cx),
             Work::Claim(key) => vec![volumes::reconcile_claim(&cx, key)],
             Work::Volume(key) => vec![volumes::reconcile_volume(&cx, view, key)],
             Work::Schedule => scheduler::run(&cx),

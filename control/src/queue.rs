@@ -17,7 +17,7 @@ use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodFacts;
 use super::step::namespace_key;
-use super::{api_service, basics};
+use super::{api_service, balancers, basics};
 
 /// One decision to be made. Those that come first in order are made first: what takes pods away before what makes them, that
 /// before what places them, and what only reports at the end.
@@ -37,6 +37,7 @@ pub enum Work {
     Volume(ObjectKey),
     Schedule,
     Endpoints(ObjectKey),
+    Balancers,
     DisruptionBudget(ObjectKey),
     Sweep,
 }
@@ -185,15 +186,19 @@ fn concerned(world: &World, key: &ObjectKey, known: &Known, queue: &mut Queue) {
     queue.extend(controller(key, known));
     volumes::concerned(world, key, known, queue);
     match known.kind.kind {
+        "Node" | "AddressPool" => {
+            queue.insert(Work::Balancers);
+        }
         "Service" => {
+            queue.extend(balancers::concerns(object).then_some(Work::Balancers));
             queue.insert(Work::Endpoints(key.clone()));
         }
         "EndpointSlice" => {
             let service = object.label("kubernetes.io/service-name");
-            let kind = Kind::by_name("Service").zip(service);
-            queue.extend(
-                kind.map(|(kind, name)| Work::Endpoints(ObjectKey::new(kind, object.namespace(), name))),
-            );
+            let service = service.map(|name| ObjectKey::of("Service", object.namespace(), name));
+            let known = service.as_ref().and_then(|key| world.get(key));
+            queue.extend(known.filter(|known| balancers::concerns(&known.object)).map(|_| Work::Balancers));
+            queue.extend(service.map(Work::Endpoints));
         }
         "Endpoints" => {
             queue.insert(Work::Endpoints(ObjectKey::of("Service", object.namespace(), object.name())));

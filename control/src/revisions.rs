@@ -4,6 +4,7 @@
 //! follow it.
 
 use api::kinds::Kind;
+use api::patch::three_way::APPLIED;
 use api::{Object, keys};
 use serde_json::{Value, json};
 
@@ -16,8 +17,6 @@ use super::{queue, removal, template};
 pub const LABEL: &str = "controller-revision-hash";
 /// The hash on the revisions of a StatefulSet.
 const HASH: &str = "controller.kubernetes.io/hash";
-/// The whole manifest once more: no part of a history.
-const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Of the owner's name in a revision's, so that the whole is a label's value.
 const PREFIX: usize = 52;
 

@@ -1,6 +1,7 @@
 //! The controllers on a real store, in memory: what comes out for what goes in.
 
 mod away;
+mod balancers;
 mod basics;
 mod bed;
 mod claims;

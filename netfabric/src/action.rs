@@ -65,6 +65,35 @@ pub enum Action {
     Forget { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
 }
 
+impl Action {
+    /// What is wrong with a kernel that needs this, for people.
+    pub fn differences(&self) -> Vec<String> {
+        vec![match self {
+            Self::SetSysctl { path, value } => format!("{} is not {value}", path.replace('/', ".")),
+            Self::CreateOverlay { link, .. } => format!("interface {link} is missing"),
+            Self::RepairLink { link, mtu: Some(mtu), .. } => format!("the MTU of {link} is not {mtu}"),
+            Self::RepairLink { link, mac: Some(mac), .. } => format!("the MAC of {link} is not {mac}"),
+            Self::RepairLink { link, .. } => format!("interface {link} is down"),
+            Self::DeleteLink { link } => format!("interface {link} is left over, or not as it was made"),
+            Self::AddAddress { link, address } => format!("address {address} is missing on {link}"),
+            Self::DeleteAddress { link, address } => format!("address {address} on {link} is left over"),
+            Self::PutRoute { to, replace: true, .. } => format!("the route to {to} leads elsewhere"),
+            Self::PutRoute { to, .. } => format!("the route to {to} is missing"),
+            Self::DeleteRoute { to, .. } => format!("the route to {to} is left over"),
+            Self::PutNeighbour { link, address, mac } => {
+                format!("neighbour {address} on {link} is not {mac}")
+            }
+            Self::DeleteNeighbour { link, address } => format!("neighbour {address} on {link} is left over"),
+            Self::PutForwarding { link, mac, to } => format!("{link} does not send {mac} to {to}"),
+            Self::DeleteForwarding { link, mac, to } => format!("{link} sends {mac} to {to}, and should not"),
+            Self::AttachPod { address, .. } => format!("its eth0 lacks {address}, its gateway or its routes"),
+            Self::Table(transaction) => return transaction.differences(),
+            // Connections come and go by themselves.
+            Self::Forget { .. } => return Vec::new(),
+        }]
+    }
+}
+
 /// An nft transaction on our table: all of it or nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
@@ -81,6 +110,23 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    fn differences(&self) -> Vec<String> {
+        if self.fresh {
+            return vec!["it is missing, or of another version".into()];
+        }
+        let entry = |element: &Element, what: &str| {
+            let value = element.value().map(|value| format!(" : {value}")).unwrap_or_default();
+            format!("{}{value} is {what} in {}", element.key(), element.set())
+        };
+        let chains =
+            self.put_chains.iter().map(|chain| format!("chain {} is missing or has other rules", chain.name));
+        chains
+            .chain(self.delete_chains.iter().map(|name| format!("chain {name} is left over")))
+            .chain(self.add.iter().map(|element| entry(element, "missing")))
+            .chain(self.remove.iter().map(|element| entry(element, "left over")))
+            .collect()
+    }
+
     /// Whether it changes nothing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

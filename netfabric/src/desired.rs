@@ -10,10 +10,9 @@ use std::path::PathBuf;
 use crate::net::Ipv4Net;
 use crate::observed::Frontend;
 
-/// The number of a network. Its devices, its nodes' parts and its pods carry it; services and the maps of addresses do not,
-/// because no address is in two networks (docs/decisions/0306).
+/// The number of a network, in the names of its device and chains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NetworkId(pub u16);
+pub struct NetworkId(pub u32);
 
 macro_rules! text_id {
     ($(#[$doc:meta])* $name:ident) => {
@@ -59,7 +58,7 @@ text_id!(
 pub struct Desired {
     /// This node.
     pub node: LocalNode,
-    /// The networks that exist here.
+    /// The networks that exist here. The first is the default one, which the node itself is in.
     pub networks: Vec<Network>,
     /// The other members, and nobody else: VXLAN from other addresses is dropped.
     pub peers: Vec<Peer>,
@@ -132,9 +131,7 @@ pub struct PeerNetwork {
 pub struct LocalPod {
     /// Its unique id.
     pub uid: PodUid,
-    /// The network it is in.
-    pub network: NetworkId,
-    /// Its address, out of this node's block.
+    /// Its address, out of this node's block of the network that it is in.
     pub address: Ipv4Addr,
     /// Its network namespace, as a file to open (`/proc/PID/ns/net` or a bind mount).
     pub netns: PathBuf,
@@ -202,6 +199,47 @@ pub struct Service {
     pub vip: Ipv4Addr,
     /// Its ports.
     pub ports: Vec<ServicePort>,
+    /// Who may come, and where they are led.
+    pub traffic: Traffic,
+}
+
+/// How a service's connections are led. By default: everybody's, to any endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Pods of other networks do not find it at its virtual address.
+    pub network: Option<NetworkId>,
+    /// A client gets the same endpoint until it has made no connection for this long.
+    pub affinity_seconds: Option<u32>,
+    /// The virtual address leads to this node's endpoints only.
+    pub internal_local: bool,
+    /// Node ports and a held address lead to this node's endpoints only, which see the client's address.
+    pub external_local: bool,
+    /// Its address on the machines' own network.
+    pub balancer: Option<Balancer>,
+}
+
+/// A load balancer's address. Every node translates it for its own clients; one has it, for all others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Balancer {
+    /// The address.
+    pub address: Ipv4Addr,
+    /// This node has it.
+    pub held: bool,
+    /// Clients from elsewhere get no answer; none: all are welcome.
+    pub sources: Option<Vec<Ipv4Net>>,
+}
+
+impl Desired {
+    /// The services whose networks are here.
+    pub(crate) fn served(&self) -> impl Iterator<Item = &Service> {
+        let is_here = |id| self.networks.iter().any(|network| network.id == id);
+        self.services.iter().filter(move |service| service.traffic.network.is_none_or(is_here))
+    }
+
+    /// Those with a load balancer's address.
+    pub(crate) fn balanced(&self) -> impl Iterator<Item = (&Service, &Balancer)> {
+        self.served().filter_map(|service| Some((service, service.traffic.balancer.as_ref()?)))
+    }
 }
 
 /// A port of a service.
@@ -215,6 +253,8 @@ pub struct ServicePort {
     pub node_port: Option<u16>,
     /// Who answers: ready and not suspected. Order does not matter; none: connections are refused.
     pub endpoints: Vec<Endpoint>,
+    /// Those of them that are on this node.
+    pub local: Vec<Endpoint>,
 }
 
 /// Where a service's connection ends.
@@ -241,7 +281,7 @@ impl fmt::Debug for Endpoint {
 /// The two addresses in every pod's resolv.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DnsAddresses {
-    /// This node's own server: on `lo`, no NAT, no connection tracking.
+    /// This node's own server: on `lo`, no NAT, no connection tracking. While nobody listens there, it is like the other.
     pub local: Ipv4Addr,
     /// Leads to the servers of two other members, at their overlay addresses, port 53; port 5000 to the registry of one.
     pub fallback: Ipv4Addr,

@@ -13,10 +13,7 @@ pub use server::{DnsServer, ServeError, Sockets};
 /// The cluster's domain.
 pub const DOMAIN: &str = "cluster.local";
 
-/// What a pod's resolv.conf says, for a pod of this namespace.
-pub fn resolv_conf(namespace: &str, servers: &[std::net::Ipv4Addr]) -> String {
-    let servers: String = servers.iter().map(|server| format!("nameserver {server}\n")).collect();
-    format!(
-        "{servers}search {namespace}.svc.{DOMAIN} svc.{DOMAIN} {DOMAIN}\noptions ndots:5 timeout:1 attempts:3\n"
-    )
-}
+/// The name of its name server.
+pub const SERVER: &str = "ns.dns.cluster.local";
+/// The longest message over UDP: it passes every network in one piece.
+const UDP_PAYLOAD: u16 = 1232;

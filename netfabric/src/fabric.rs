@@ -79,6 +79,7 @@ pub struct Fabric {
 
 enum Command {
     Reconcile { desired: Arc<Desired>, full: bool, reply: oneshot::Sender<Report> },
+    Check { desired: Arc<Desired>, reply: oneshot::Sender<Vec<String>> },
     Reset { reply: oneshot::Sender<Vec<String>> },
 }
 
@@ -112,6 +113,13 @@ impl Fabric {
         let (reply, answer) = oneshot::channel();
         let _ = self.commands.send(Command::Reconcile { desired, full, reply });
         answer.await.unwrap_or_else(|_| pass::thread_ended())
+    }
+
+    /// Looks at everything afresh and names each difference from `desired`. Changes nothing.
+    pub async fn check(&mut self, desired: Arc<Desired>) -> Vec<String> {
+        let (reply, answer) = oneshot::channel();
+        let _ = self.commands.send(Command::Check { desired, reply });
+        answer.await.unwrap_or_else(|_| vec![OpenError::Ended.to_string()])
     }
 
     /// Removes every trace of ours from the kernel (for `skein node reset`).
@@ -155,6 +163,7 @@ struct Worker {
     observed: Option<Observed>,
     /// That may be wrong: everything is to be looked at.
     stale: bool,
+    finds_sockets: bool,
     conditions: Vec<crate::action::Condition>,
     /// What others changed of ours since the last pass.
     disturbances: Vec<String>,
@@ -176,7 +185,11 @@ impl Worker {
             };
             enter().map_err(|error| OpenError::Namespace(path.clone(), error))?;
         }
-        probe::probe(pass::probe_script())?;
+        let finds_sockets = probe::probe(pass::probe_script(true)).is_ok();
+        if !finds_sockets {
+            probe::probe(pass::probe_script(false))?;
+            tracing::warn!("the kernel lacks nft_socket: while this agent is away, lookups may fail");
+        }
         let route = Routing::open().map_err(OpenError::Netlink)?;
         Ok(Self {
             netfilter: Requester::open(NETLINK_NETFILTER).map_err(OpenError::Netlink)?,
@@ -186,6 +199,7 @@ impl Worker {
             indexes: Indexes::new(),
             observed: None,
             stale: true,
+            finds_sockets,
             conditions: Vec::new(),
             disturbances: Vec::new(),
             ours: Pause::new(OURS),
@@ -223,6 +237,7 @@ impl Worker {
                     let _ = reply.send(report);
                 }
                 Some(Some(Command::Reset { reply })) => drop(reply.send(self.reset())),
+                Some(Some(Command::Check { desired, reply })) => drop(reply.send(self.check(&desired))),
                 None => self.listen(),
             }
             if !told && self.due().is_some_and(|due| due <= now()) {

@@ -26,8 +26,8 @@ pub fn blocked(items: &[Value], desired: &Desired) -> Option<Condition> {
     let blocking: Vec<String> = items
         .iter()
         .filter_map(|item| foreign_chain(item.get("chain")?))
-        .filter(|chain| drops(chain, items))
-        .map(|chain| describe(&chain, desired))
+        .filter(|chain| drops(chain, items, desired.networks.len()))
+        .map(|chain| describe(&chain))
         .collect();
     (!blocking.is_empty()).then(|| Condition::NetworkBlocked(blocking.join("; ")))
 }
@@ -46,12 +46,15 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
     (looked_at && !ours).then_some(found)
 }
 
-fn drops(chain: &ForeignChain<'_>, items: &[Value]) -> bool {
+fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
     let rules: Vec<&Value> =
         items.iter().filter_map(|item| item.get("rule")).filter(|rule| belongs(rule, chain)).collect();
-    for rule in rules {
-        let comment = rule.get("comment").and_then(Value::as_str).unwrap_or_default();
-        if comment.contains(OPENED) {
+    let is_ours = |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(OPENED));
+    let say = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
+    // Rules that name a range let one network through, those that name our interfaces all.
+    let suffice = networks == 1 || say("skp*") || !say("prefix");
+    for rule in &rules {
+        if is_ours(rule) && suffice {
             return false;
         }
         match unconditional(rule) {
@@ -78,20 +81,18 @@ fn unconditional(rule: &Value) -> Option<&str> {
     keys.next().is_none().then_some(verdict)
 }
 
-fn describe(chain: &ForeignChain<'_>, desired: &Desired) -> String {
+fn describe(chain: &ForeignChain<'_>) -> String {
     let ForeignChain { family, table, name, hook, .. } = chain;
     let place = format!("{family} {table} {name}");
     let insert = |what: &str| format!(r#"insert rule {place} {what} accept comment "{OPENED}""#);
-    let (traffic, lines): (&str, Vec<String>) = if *hook == "forward" {
-        let cidrs = desired.networks.iter().map(|network| network.cidr);
-        let both = cidrs.flat_map(|cidr| [format!("ip saddr {cidr}"), format!("ip daddr {cidr}")]);
-        ("pods' traffic", both.map(|what| insert(&what)).collect())
-    } else {
-        ("the overlay (and pods' lookups at this node)", {
-            let pods = desired.networks.iter().map(|network| format!("ip saddr {}", network.cidr));
-            std::iter::once(format!("udp dport {VXLAN_PORT}")).chain(pods).map(|what| insert(&what)).collect()
-        })
+    let ours = |side: &str| ["skp*", "skx*"].map(|links| insert(&format!(r#"{side} "{links}""#))).to_vec();
+    let (traffic, more) = match *hook {
+        "forward" => ("pods' traffic", ours("oifname")),
+        _ => {
+            ("the overlay (and pods' lookups at this node)", vec![insert(&format!("udp dport {VXLAN_PORT}"))])
+        }
     };
+    let lines = [ours("iifname"), more].concat();
     format!("chain {place} drops {traffic}; let it through with: nft '{}'", lines.join("; "))
 }
 
@@ -119,7 +120,7 @@ mod tests {
         let found = blocked(&ruleset("drop", r#""expr": []"#), &samples::desired());
         let Some(Condition::NetworkBlocked(text)) = found else { panic!("not found") };
         assert!(text.contains("chain ip filter FORWARD drops"), "{text}");
-        assert!(text.contains("insert rule ip filter FORWARD ip saddr 10.42.0.0/16 accept"), "{text}");
+        assert!(text.contains("insert rule ip filter FORWARD iifname \"skp*\" accept"), "{text}");
     }
 
     #[test]

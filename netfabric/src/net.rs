@@ -1,91 +1,12 @@
-//! The words of the network: prefixes, MAC addresses, interface names, and the rules by which ours are derived.
+//! The words of the network: MAC addresses, interface names, and the rules by which ours are derived.
 //!
 //! Decides what our kernel objects are called, so that every node computes the same without asking. Must not touch
 //! the kernel.
 
 use std::fmt;
 use std::net::Ipv4Addr;
-use std::str::FromStr;
 
-/// An IPv4 prefix whose host bits are zero.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ipv4Net {
-    address: Ipv4Addr,
-    length: u8,
-}
-
-/// Why a text or a pair is not a prefix.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PrefixError {
-    /// Not of the form `A.B.C.D/N`.
-    #[error("{0:?} is not an IPv4 prefix: write it as 10.42.0.0/16")]
-    Malformed(String),
-    /// More than 32 bits.
-    #[error("prefix length {0} is longer than 32")]
-    TooLong(u8),
-}
-
-impl Ipv4Net {
-    /// The prefix of `length` bits that contains `address`.
-    pub fn new(address: Ipv4Addr, length: u8) -> Result<Self, PrefixError> {
-        if length > 32 {
-            return Err(PrefixError::TooLong(length));
-        }
-        let masked = Ipv4Addr::from(u32::from(address) & mask(length));
-        Ok(Self { address: masked, length })
-    }
-
-    /// The prefix that holds one address only.
-    pub const fn host(address: Ipv4Addr) -> Self {
-        Self { address, length: 32 }
-    }
-
-    /// First address of the prefix.
-    pub const fn address(&self) -> Ipv4Addr {
-        self.address
-    }
-
-    /// Length in bits.
-    pub const fn length(&self) -> u8 {
-        self.length
-    }
-
-    /// Whether `address` lies inside.
-    pub fn contains(&self, address: Ipv4Addr) -> bool {
-        u32::from(address) & mask(self.length) == u32::from(self.address)
-    }
-
-    /// Whether the two share an address.
-    pub fn overlaps(&self, other: &Self) -> bool {
-        self.contains(other.address) || other.contains(self.address)
-    }
-}
-
-const fn mask(length: u8) -> u32 {
-    if length == 0 { 0 } else { u32::MAX << (32 - length as u32) }
-}
-
-impl FromStr for Ipv4Net {
-    type Err = PrefixError;
-
-    fn from_str(text: &str) -> Result<Self, PrefixError> {
-        let malformed = || PrefixError::Malformed(text.to_owned());
-        let (address, length) = text.split_once('/').ok_or_else(malformed)?;
-        Self::new(address.parse().map_err(|_| malformed())?, length.parse().map_err(|_| malformed())?)
-    }
-}
-
-impl fmt::Display for Ipv4Net {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.length)
-    }
-}
-
-impl fmt::Debug for Ipv4Net {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+pub use api::prefix::Ipv4Net;
 
 /// An Ethernet address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -102,8 +23,8 @@ impl Mac {
     }
 
     /// The address of a node's VXLAN device: every node derives every other's.
-    pub fn of_overlay(node: &str, network: u16) -> Self {
-        let hash = fnv64(&[node.as_bytes(), b"/", &network.to_be_bytes()]).to_be_bytes();
+    pub fn of_overlay(node: &str, network: u32) -> Self {
+        let hash = fnv64(&[node.as_bytes(), b"/", &network.to_be_bytes()[2..]]).to_be_bytes();
         Self([0x06, hash[0], hash[1], hash[2], hash[3], hash[4]])
     }
 }
@@ -129,9 +50,12 @@ pub struct LinkName(String);
 pub const POD_LINK_PREFIX: &str = "skp";
 /// What the names of VXLAN devices begin with.
 pub const OVERLAY_LINK_PREFIX: &str = "skx";
-/// Whether an interface of this name is ours.
+/// What the labels of addresses end with that we put on the machine's own interfaces.
+pub const HELD_LABEL: &str = ":sk";
+/// Whether an interface of this name, or an address with this label, is ours.
 pub fn is_our_link(name: &str) -> bool {
-    name.starts_with(POD_LINK_PREFIX) || name.starts_with(OVERLAY_LINK_PREFIX)
+    let is_label = name.ends_with(HELD_LABEL) || name == LOOPBACK_LABEL;
+    is_label || name.starts_with(POD_LINK_PREFIX) || name.starts_with(OVERLAY_LINK_PREFIX)
 }
 
 /// The link group of every interface of ours ("sk"): with the name it says whose an interface is.
@@ -160,7 +84,7 @@ impl LinkName {
     }
 
     /// The VXLAN device of a network.
-    pub fn of_overlay(network: u16) -> Self {
+    pub fn of_overlay(network: u32) -> Self {
         Self(format!("{OVERLAY_LINK_PREFIX}{network}"))
     }
 
@@ -214,25 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_mask_host_bits() {
-        let net: Ipv4Net = "10.42.7.9/24".parse().unwrap();
-        assert_eq!(net.to_string(), "10.42.7.0/24");
-        assert!(net.contains(Ipv4Addr::new(10, 42, 7, 255)));
-        assert!(!net.contains(Ipv4Addr::new(10, 42, 8, 0)));
-        assert!("0.0.0.0/0".parse::<Ipv4Net>().unwrap().overlaps(&net));
-    }
-
-    #[test]
-    fn bad_prefixes_say_how_to_write_one() {
-        for text in ["", "10.42.0.0", "10.42.0.0/33", "10.42.0/16", "a/b"] {
-            assert!(text.parse::<Ipv4Net>().is_err(), "{text}");
-        }
-    }
-
-    #[test]
     fn interface_names_fit_the_kernel() {
         assert!(LinkName::of_pod("2b6cbb2e-9a1c-4b5e-8f10-1f3a2a0a9f11").as_str().len() <= 15);
-        assert!(LinkName::of_overlay(u16::MAX).as_str().len() <= 15);
+        assert!(LinkName::of_overlay(u32::MAX).as_str().len() <= 15);
     }
 
     #[test]

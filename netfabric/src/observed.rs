@@ -24,7 +24,7 @@ pub struct Observed {
     pub links: BTreeMap<LinkName, Link>,
     /// Foreign interfaces that sit on a name we may want.
     pub taken_names: BTreeSet<LinkName>,
-    /// Addresses of ours: on our overlay devices and, by label, on `lo`.
+    /// Addresses of ours: on our overlay devices and, by label, on `lo` and the machine's own interfaces.
     pub addresses: BTreeSet<(LinkName, Ipv4Addr)>,
     /// Routes of ours in the main table.
     pub routes: BTreeMap<Ipv4Net, Route>,
@@ -40,6 +40,8 @@ pub struct Observed {
     pub flows: BTreeSet<Flow>,
     /// Blocks of dead nodes whose connections have been cut.
     pub cut_blocks: BTreeSet<Ipv4Net>,
+    /// Rules can ask whether a socket listens (the module nft_socket).
+    pub finds_sockets: bool,
 }
 
 /// The interface under the overlay.
@@ -49,6 +51,8 @@ pub struct Underlay {
     pub link: LinkName,
     /// Its MTU.
     pub mtu: u32,
+    /// The prefix length of the address.
+    pub length: u8,
 }
 
 /// An interface of ours.

@@ -5,7 +5,7 @@
 
 mod links;
 mod pods;
-mod rules;
+pub(crate) mod rules;
 mod services;
 
 use crate::action::{Action, Failure, Plan, Step, Subject};
@@ -18,13 +18,14 @@ use crate::observed::Observed;
 /// forgotten connections, devices and routes, pods, and last what the rules no longer refer to.
 pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     let mut draft = Draft::new(observed);
+    let desired = &*links::without_clashes(desired, &mut draft);
     let pods = pods::accepted(desired, &mut draft);
     let peers = links::accepted_peers(desired, &mut draft);
     let frontends = services::frontends(desired, &pods, observed, &mut draft);
     let wanted = links::Wanted::of(desired, &peers, &pods, observed, &mut draft);
 
     wanted.remove_links(&mut draft);
-    let table = rules::Wanted::of(desired, &peers, &pods, &frontends, observed.table.as_ref());
+    let table = rules::Wanted::of(desired, &peers, &pods, &frontends, observed);
     let changes = table.changes(observed.table.as_ref());
     draft.table(changes.first);
     services::forget(desired, &frontends, observed, &mut draft);

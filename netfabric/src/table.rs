@@ -10,7 +10,7 @@ pub(crate) mod script;
 use std::fmt;
 use std::net::Ipv4Addr;
 
-use crate::desired::Endpoint;
+use crate::desired::{Endpoint, NetworkId};
 use crate::net::{LinkName, fnv64};
 use crate::observed::Frontend;
 
@@ -18,7 +18,7 @@ use crate::observed::Frontend;
 pub const NAME: &str = "skein";
 /// An empty chain that names the version of the sets, maps and hooks; another one there: the table is made anew. (nft
 /// 1.0.6 does not list a table's comment in its JSON.)
-pub const VERSION: &str = "version_1";
+pub const VERSION: &str = "version_2";
 /// What the names of such chains begin with.
 pub const VERSION_PREFIX: &str = "version_";
 /// Our bits of the packet mark: the slot that was drawn.
@@ -80,6 +80,12 @@ pub enum Element {
     Slot(Frontend, u16, Endpoint),
     /// `vip_empty`, `port_empty`: known, but nobody answers.
     Empty(Frontend),
+    /// `vip_sticky`, `port_sticky`: its clients keep their endpoints.
+    Sticky(Frontend),
+    /// `homes`: the network of a service that is not the first one's; none: it is everybody's.
+    Home(Ipv4Addr, Option<NetworkId>),
+    /// `balanced`: a load balancer's address.
+    Balanced(Ipv4Addr),
 }
 
 impl Element {
@@ -96,16 +102,25 @@ impl Element {
             Self::Slot(Frontend::NodePort { .. }, ..) => "port_slots",
             Self::Empty(Frontend::Vip { .. }) => "vip_empty",
             Self::Empty(Frontend::NodePort { .. }) => "port_empty",
+            Self::Sticky(Frontend::Vip { .. }) => "vip_sticky",
+            Self::Sticky(Frontend::NodePort { .. }) => "port_sticky",
+            Self::Home(..) => "homes",
+            Self::Balanced(_) => "balanced",
         }
     }
 
     /// Its key as nft writes it.
     pub fn key(&self) -> String {
         match self {
-            Self::Peer(address) | Self::NodeAddress(address) => address.to_string(),
+            Self::Peer(address)
+            | Self::NodeAddress(address)
+            | Self::Home(address, _)
+            | Self::Balanced(address) => address.to_string(),
             Self::PodSource(link, address) => format!("{link} . {address}"),
             Self::Hairpin(own, _) => format!("{own} . {own}"),
-            Self::Draw(frontend, _) | Self::Empty(frontend) => frontend_key(*frontend),
+            Self::Draw(frontend, _) | Self::Empty(frontend) | Self::Sticky(frontend) => {
+                frontend_key(*frontend)
+            }
             Self::Slot(frontend, slot, _) => {
                 format!("{} . 0x{:08x}", frontend_key(*frontend), u32::from(*slot) << SLOT_SHIFT)
             }
@@ -118,7 +133,13 @@ impl Element {
             Self::Hairpin(_, source) => Some(source.to_string()),
             Self::Draw(_, count) => Some(format!("jump {}", draw_chain(*count))),
             Self::Slot(_, _, endpoint) => Some(format!("{} . {}", endpoint.address, endpoint.port)),
-            Self::Peer(_) | Self::NodeAddress(_) | Self::PodSource(..) | Self::Empty(_) => None,
+            Self::Sticky(frontend) => Some(format!("jump {}", sticky_chain(*frontend))),
+            Self::Home(_, network) => Some(format!("goto {}", home_chain(*network))),
+            Self::Peer(_)
+            | Self::NodeAddress(_)
+            | Self::Balanced(_)
+            | Self::PodSource(..)
+            | Self::Empty(_) => None,
         }
     }
 }
@@ -128,6 +149,16 @@ fn frontend_key(frontend: Frontend) -> String {
         Frontend::Vip { address, protocol, port } => format!("{address} . {} . {port}", protocol.name()),
         Frontend::NodePort { protocol, port } => format!("{} . {port}", protocol.name()),
     }
+}
+
+/// The chain that remembers the clients of a frontend.
+pub fn sticky_chain(frontend: Frontend) -> String {
+    format!("sticky_{}", frontend_key(frontend).replace(" . ", "_"))
+}
+
+/// The chain that lets only this network's pods through to a service.
+pub fn home_chain(network: Option<NetworkId>) -> String {
+    network.map_or("home_all".into(), |network| format!("home_{}", network.0))
 }
 
 /// The chain that draws from this many slots.

@@ -24,6 +24,8 @@ pub const SECRETS: Version = Version(4);
 pub const PULLS: Version = Version(4);
 /// Brought the registry that every machine is.
 pub const REGISTRY: Version = Version(4);
+/// Brought networks beside the default one, and addresses of load balancers.
+pub const NETWORKS: Version = Version(4);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

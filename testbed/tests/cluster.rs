@@ -41,6 +41,8 @@ mod keyring;
 mod life;
 #[path = "cluster/members.rs"]
 mod members;
+#[path = "cluster/networks.rs"]
+mod networks;
 #[path = "cluster/node.rs"]
 mod node;
 #[path = "cluster/observers.rs"]
@@ -71,6 +73,8 @@ mod returned;
 mod rollouts;
 #[path = "cluster/secrets.rs"]
 mod secrets;
+#[path = "cluster/services.rs"]
+mod services;
 #[path = "cluster/sets.rs"]
 mod sets;
 #[path = "cluster/shared.rs"]

@@ -121,6 +121,9 @@ async fn answer(
             skein_api::containers::usage_here(&cluster, &uid, &container).await
         }
         Request::MachineUsage => Response::Usage(skein_api::machine_usage::here()),
+        Request::CheckNetwork { revision } => {
+            Response::Differences(skein_api::network::here(&cluster, revision).await)
+        }
         Request::Marks => consistency::own(&cluster).await,
         Request::NetworkFollows { revision } => leaving::answer(&cluster, revision).await,
         Request::Replace { signing_request, life, place, why } => {

@@ -90,6 +90,8 @@ pub enum Request {
     Usage { uid: String, container: String },
     /// What does this whole machine use? From cluster version 4 on.
     MachineUsage,
+    /// Where does your kernel differ from the state of this revision? From cluster version 4 on.
+    CheckNetwork { revision: u64 },
 }
 
 /// What a client wants of a container.
@@ -210,6 +212,8 @@ pub enum Response {
     PullProgress(Vec<u8>),
     /// A `runtime::cgroup::Usage`, or its processor time and memory for a machine; JSON.
     Usage(Vec<u8>),
+    /// For people, one line each.
+    Differences(Vec<String>),
 }
 
 /// Sent before a `JoinRequest` by a machine that speaks the second version of the protocol: the cluster versions its binary supports.

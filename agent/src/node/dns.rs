@@ -8,22 +8,29 @@ mod tests;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
-use api::Object;
+use api::network::{self, Network, SERVICES};
 use api::reference::OWN_REGISTRY;
+use api::{Object, containers};
 use netfabric::Protocol;
 use netfabric::dns::{
-    DnsServer, NamedEndpoint, NamedPod, NamedPort, NamedService, Records, ServeError, ServiceAddresses,
+    DnsServer, NamedEndpoint, NamedPod, NamedPort, NamedService, Records, SERVER, ServiceAddresses,
 };
 use raft_store::View;
 use serde_json::Value;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::clock::spawn;
 use crate::context::MemberContext;
+use crate::node::fabric::DNS;
 use crate::node::fabric::kept::{Kept, Key};
-use crate::node::fabric::services::{is_ready, service_key};
+use crate::node::fabric::networks::{Networks, Wish};
+use crate::node::fabric::services::{is_ready, service_key, unready};
+
+/// How often the machine's resolv.conf is read, and how soon an address that could not be had is tried again.
+const LOOK: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(100);
 
 /// Serves DNS at this node's addresses until the process ends.
 pub async fn run(cluster: Arc<MemberContext>) {
@@ -33,35 +40,40 @@ pub async fn run(cluster: Arc<MemberContext>) {
     let mut names = Names::default();
     names.follow(&cluster.store.view());
     let (sender, records) = watch::channel(Arc::new(names.records()));
-    let addresses = [crate::node::fabric::DNS.local, cluster.identity.member.overlay()]
-        .map(|ip| SocketAddr::new(ip.into(), 53));
-    spawn(serve(cluster.clone(), addresses, records));
-    while views.changed().await.is_ok() {
-        if names.follow(&cluster.store.view()) {
-            sender.send_replace(Arc::new(names.records()));
-        }
-    }
-}
-
-/// Binds as soon as the fabric has set the addresses up, and keeps the server.
-async fn serve(
-    cluster: Arc<MemberContext>,
-    addresses: [SocketAddr; 2],
-    records: watch::Receiver<Arc<Records>>,
-) {
-    let upstreams = upstreams(&cluster.config.upstream_dns);
-    for attempt in 0u32.. {
-        match DnsServer::serve(&addresses, records.clone(), upstreams.clone()).await {
-            Ok(_server) => {
-                tracing::info!(?addresses, "DNS listens");
-                return std::future::pending().await;
+    let mut asked = upstreams(&cluster.config.upstream_dns);
+    let mut server = DnsServer::new(records, asked.clone());
+    let (mut look, mut told) = (tokio::time::interval(LOOK), None);
+    loop {
+        tokio::select! {
+            changed = views.changed() => match changed {
+                Ok(()) if names.follow(&cluster.store.view()) => {
+                    let began = crate::clock::monotonic();
+                    sender.send_replace(Arc::new(names.records()));
+                    // However much changes, this takes a quarter of a core at most.
+                    tokio::time::sleep((crate::clock::monotonic() - began) * 3).await;
+                }
+                Ok(()) => continue,
+                Err(_) => return,
+            },
+            _ = look.tick() => {
+                let now = upstreams(&cluster.config.upstream_dns);
+                if std::mem::replace(&mut asked, now.clone()) != now {
+                    server.forward_to(now);
+                }
             }
-            Err(error @ ServeError::Bind { .. }) if attempt % 50 == 49 => {
-                warn!(%error, "DNS does not listen yet")
-            }
-            Err(_) => {}
         }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        let blocks = names.networks.all().filter_map(|network| network.block(cluster.identity.member.block));
+        let addresses: Vec<SocketAddr> =
+            blocks.map(network::overlay).chain([DNS.local]).map(|ip| (ip, 53).into()).collect();
+        let listens = server.listen(&addresses);
+        if listens.is_err() {
+            look.reset_after(RETRY);
+        }
+        match listens {
+            _ if told.replace(listens.is_ok()) == Some(listens.is_ok()) => {}
+            Ok(()) => tracing::info!(?addresses, "DNS listens"),
+            Err(error) => warn!(%error, "DNS does not listen yet"),
+        }
     }
 }
 
@@ -73,29 +85,32 @@ fn upstreams(configured: &[IpAddr]) -> Vec<SocketAddr> {
     } else {
         configured.to_vec()
     };
-    let ours = [crate::node::fabric::DNS.local, crate::node::fabric::DNS.fallback].map(IpAddr::V4);
+    let ours = [DNS.local, DNS.fallback].map(IpAddr::V4);
     found.into_iter().filter(|ip| !ours.contains(ip)).map(|ip| SocketAddr::new(ip, 53)).collect()
 }
 
 /// What has a name, kept from view to view. The mapping is pure.
 struct Names {
-    /// Of those without an address of their own the endpoints are in the slices.
-    services: Kept<NamedService>,
+    networks: Networks,
+    /// Without their endpoints, which are in the slices.
+    services: Kept<(NamedService, Wish)>,
     slices: Kept<Slice>,
     pods: Kept<NamedPod>,
 }
 
-/// A slice's ready endpoints.
+/// A slice's endpoints.
 #[derive(PartialEq)]
 struct Slice {
     service: Key,
     endpoints: Vec<NamedEndpoint>,
+    unready: Vec<Ipv4Addr>,
 }
 
 impl Default for Names {
     fn default() -> Names {
         Names {
-            services: Kept::of("Service", named_service),
+            networks: Networks::default(),
+            services: Kept::of("Service", |service| Some((named_service(service)?, Wish::of(service)))),
             slices: Kept::of("EndpointSlice", named_slice),
             pods: Kept::of("Pod", named_pod),
         }
@@ -105,35 +120,53 @@ impl Default for Names {
 impl Names {
     /// Goes on to this view; true if it has other names.
     fn follow(&mut self, view: &View) -> bool {
-        let mut differs = false;
+        let mut differs = self.networks.follow(view);
         self.services.follow(view, |_, _, _| differs = true);
         self.pods.follow(view, |_, _, _| differs = true);
-        let services = &self.services;
-        let has_names = |slice: &Slice| services.get(&slice.service).is_some_and(is_headless);
-        self.slices
-            .follow(view, |_, before, after| differs |= before.into_iter().chain(after).any(has_names));
+        self.slices.follow(view, |_, _, _| differs = true);
         differs
     }
 
     fn records(&self) -> Records {
-        let mut services: BTreeMap<&Key, NamedService> =
-            self.services.entries().map(|(key, service)| (key, service.clone())).collect();
-        for slice in self.slices.all() {
-            if let Some(service) = services.get_mut(&slice.service)
-                && let ServiceAddresses::Endpoints(endpoints) = &mut service.addresses
-            {
-                endpoints.extend_from_slice(&slice.endpoints);
-            }
-        }
+        let services = self.services();
+        let ranges: Vec<_> = self.networks.all().map(|network| network.cidr).chain([SERVICES]).collect();
         let registry = OWN_REGISTRY.split(':').next().unwrap_or(OWN_REGISTRY);
         // This machine's own first: clients take the other while its agent is away.
-        let machines = [crate::node::fabric::DNS.local, crate::node::fabric::DNS.fallback];
-        Records::build(services.values(), self.pods.all()).with_name(registry, &machines)
+        let machines = [DNS.local, DNS.fallback];
+        let mut all = self.networks.all().map(|network| {
+            let own = services.iter().filter(|(_, home)| home.is_none_or(|home| home == network));
+            // Pods on their machine's network count to the default one.
+            let pods = self.pods.all().filter(|pod| match network.name.as_str() {
+                network::DEFAULT => !self.networks.is_apart(pod.address, network),
+                _ => network.cidr.contains(pod.address),
+            });
+            let records = Records::build(&network.name, own.map(|(service, _)| service), pods);
+            (
+                network.cidr,
+                records
+                    .with_name(registry, &machines)
+                    .with_name(SERVER, &machines)
+                    .with_ranges(ranges.clone()),
+            )
+        });
+        all.next().map(|(_, records)| records).unwrap_or_default().beside(all.collect())
     }
-}
 
-fn is_headless(service: &NamedService) -> bool {
-    matches!(service.addresses, ServiceAddresses::Endpoints(_))
+    /// The services with their endpoints, each with its network unless all have it.
+    fn services(&self) -> Vec<(NamedService, Option<&Network>)> {
+        let mut slices: BTreeMap<&Key, Vec<&Slice>> = BTreeMap::new();
+        self.slices.all().for_each(|slice| slices.entry(&slice.service).or_default().push(slice));
+        let services = self.services.entries().filter_map(|(key, (service, wish))| {
+            let slices = slices.get(key).into_iter().flatten();
+            let ready = slices.clone().flat_map(|slice| &slice.endpoints);
+            let unready = slices.flat_map(|slice| &slice.unready).copied();
+            let network = self.networks.of_service(wish, ready.clone().map(|one| one.address), unready)?;
+            let endpoints =
+                ready.filter(|one| !self.networks.is_apart(one.address, network)).cloned().collect();
+            Some((NamedService { endpoints, ..service.clone() }, (*wish != Wish::All).then_some(network)))
+        });
+        services.collect()
+    }
 }
 
 fn named_service(service: &Object) -> Option<NamedService> {
@@ -141,13 +174,14 @@ fn named_service(service: &Object) -> Option<NamedService> {
         _ if service.text("/spec/type") == "ExternalName" => {
             ServiceAddresses::Alias(service.text("/spec/externalName").into())
         }
-        "None" => ServiceAddresses::Endpoints(Vec::new()),
+        "None" => ServiceAddresses::Endpoints,
         text => ServiceAddresses::Vip(text.parse().ok()?),
     };
     Some(NamedService {
         name: service.name().into(),
         namespace: service.namespace().into(),
         addresses,
+        endpoints: Vec::new(),
         ports: named_ports(service.list("/spec/ports")),
     })
 }
@@ -171,11 +205,28 @@ fn named_slice(slice: &Object) -> Option<Slice> {
         Some(NamedEndpoint { address, hostname, ports: ports.clone() })
     };
     let ready = slice.list("/endpoints").iter().filter(|endpoint| is_ready(endpoint));
-    Some(Slice { service: service_key(slice)?, endpoints: ready.filter_map(endpoint).collect() })
+    Some(Slice {
+        service: service_key(slice)?,
+        endpoints: ready.filter_map(endpoint).collect(),
+        unready: unready(slice),
+    })
 }
 
 fn named_pod(pod: &Object) -> Option<NamedPod> {
     let address = pod.text("/status/podIP").parse().ok()?;
     let here = !matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
-    here.then(|| NamedPod { namespace: pod.namespace().into(), address })
+    // In the default network pods have the names that Kubernetes gives them, and no more.
+    let is_named = containers::is(pod, containers::CONTAINER) || !Network::default().cidr.contains(address);
+    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(pod.text("/spec/hostname"));
+    let own = [containers::said(pod, containers::NAME).unwrap_or(pod.name()), hostname]
+        .into_iter()
+        .filter(|_| is_named);
+    let names = own
+        .chain(network::aliases(pod))
+        .filter(|name| network::is_name(name) && pod.0["spec"]["hostNetwork"] != true);
+    here.then(|| NamedPod {
+        namespace: pod.namespace().into(),
+        address,
+        names: names.map(str::to_lowercase).collect(),
+    })
 }

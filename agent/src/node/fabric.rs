@@ -3,8 +3,10 @@
 //! Decides the mapping (members, pods of this node with their host ports, services with their ready and unsuspected endpoints). It must not touch the
 //! kernel; netfabric does.
 
+mod holding;
 pub(crate) mod kept;
 pub(crate) mod leaving;
+pub(crate) mod networks;
 pub(crate) mod services;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -15,9 +17,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::network::{SERVICES, overlay};
 use netfabric::{
-    Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Ipv4Net, LocalNode, LocalPod, Network,
-    NetworkId, Peer, PeerNetwork, Protocol, Subject,
+    Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, LocalNode, LocalPod, Network, Peer,
+    PeerNetwork, Protocol, Subject,
 };
 use raft_store::{NodeId, Revision, View};
 use runtime::spec::{PodSpec, PortProtocol};
@@ -31,10 +34,6 @@ use control::health::Health;
 use kept::Kept;
 use services::{Out, Services};
 
-/// The one network of this release. Interfaces, pods and nodes carry its number; services need none (docs/decisions/0306).
-pub const DEFAULT_NETWORK: NetworkId = NetworkId(1);
-/// Its VXLAN id.
-pub const DEFAULT_VNI: u32 = 4200;
 /// Where the cluster's DNS servers are.
 pub const DNS: DnsAddresses =
     DnsAddresses { local: Ipv4Addr::new(10, 43, 0, 10), fallback: Ipv4Addr::new(10, 43, 0, 11) };
@@ -51,6 +50,7 @@ pub enum FabricError {
 enum Command {
     Attach(LocalPod, oneshot::Sender<Result<(), FabricError>>),
     Detach(String, oneshot::Sender<()>),
+    Check(oneshot::Sender<Vec<String>>),
 }
 
 /// Handle on the driver. Cheap to clone.
@@ -69,6 +69,13 @@ impl FabricHandle {
         let (reply, answer) = oneshot::channel();
         self.commands.send(Command::Attach(pod, reply)).map_err(|_| FabricError::Ended)?;
         answer.await.map_err(|_| FabricError::Ended)?
+    }
+
+    /// Where the kernel differs from the state, in words.
+    pub async fn check(&self) -> Vec<String> {
+        let (reply, answer) = oneshot::channel();
+        let _ = self.commands.send(Command::Check(reply));
+        answer.await.unwrap_or_else(|_| vec![FabricError::Ended.to_string()])
     }
 
     pub async fn detach(&self, uid: &str) {
@@ -97,7 +104,9 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let pods = sources.pods.iter().map(|pod| (pod.uid.0.clone(), pod.clone())).collect();
     let views = sources.store.objects();
     let (known, failed) = (Known::default(), Vec::new());
-    spawn(Driver { fabric, sources, views, known, pods, conditions, taken, failed }.run(asked));
+    let (tell_held, held) = watch::channel(None);
+    spawn(holding::run(sources.store.clone(), sources.me.name.clone(), tell_held));
+    spawn(Driver { fabric, sources, held, views, known, pods, conditions, taken, failed }.run(asked));
     FabricHandle { commands, conditions: watching, taken: follows }
 }
 
@@ -106,6 +115,8 @@ struct Driver {
     sources: Sources,
     views: watch::Receiver<View>,
     known: Known,
+    /// The addresses of load balancers that this node has, once that is known.
+    held: watch::Receiver<Option<holding::Addresses>>,
     pods: BTreeMap<String, LocalPod>,
     conditions: watch::Sender<Vec<Condition>>,
     taken: watch::Sender<Revision>,
@@ -121,7 +132,7 @@ const FULL_PASS_BLOCKED: Duration = Duration::from_secs(5);
 impl Driver {
     async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         // The kernel may hold what an earlier agent knew: neither a state of the past nor none must take its place.
-        self.sources.store.to_set_up_by().await;
+        let _ = self.held.wait_for(Option::is_some).await;
         self.look();
         let desired = self.desired();
         self.reconcile(desired, true).await;
@@ -140,6 +151,7 @@ impl Driver {
                     Err(_) => return,
                 },
                 changed = self.sources.suspects.changed() => if changed.is_err() { return },
+                changed = self.held.changed() => if changed.is_err() { return },
                 () = self.fabric.disturbed() => disturbed = true,
                 _ = full_pass.tick() => full = true,
             }
@@ -153,7 +165,7 @@ impl Driver {
                 waiting.push(command);
             }
             let mut replies = Vec::new();
-            let mut gone = Vec::new();
+            let (mut gone, mut checks) = (Vec::new(), Vec::new());
             for command in waiting {
                 match command {
                     Command::Attach(pod, reply) => {
@@ -165,18 +177,21 @@ impl Driver {
                         self.pods.remove(&uid);
                         gone.push(reply);
                     }
+                    Command::Check(reply) => checks.push(reply),
                 }
             }
             let desired = self.desired();
             let asked = full || disturbed || !replies.is_empty() || !gone.is_empty();
             if !asked && last.as_ref() == Some(&desired) {
                 self.tell_taken();
+                self.check(checks, &desired).await;
                 continue;
             }
             let failures = self.reconcile(desired.clone(), full).await;
             if full && !self.conditions.borrow().is_empty() {
                 full_pass.reset_after(FULL_PASS_BLOCKED);
             }
+            self.check(checks, &desired).await;
             last = Some(desired);
             for (uid, reply) in replies {
                 let own = failures.get(&uid).cloned();
@@ -185,6 +200,12 @@ impl Driver {
             for reply in gone {
                 let _ = reply.send(());
             }
+        }
+    }
+
+    async fn check(&mut self, askers: Vec<oneshot::Sender<Vec<String>>>, desired: &Desired) {
+        for asker in askers {
+            let _ = asker.send(self.fabric.check(Arc::new(desired.clone())).await);
         }
     }
 
@@ -229,7 +250,12 @@ impl Driver {
     fn desired(&mut self) -> Desired {
         let suspects = self.sources.suspects.borrow_and_update().clone();
         let pods = self.pods.values().cloned().collect();
-        self.known.desired(&self.sources.me, &self.sources.roster, &suspects, pods)
+        let mut desired = self.known.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
+        let held = self.held.borrow_and_update().clone().unwrap_or_default();
+        for balancer in desired.services.iter_mut().filter_map(|service| service.traffic.balancer.as_mut()) {
+            balancer.held = held.contains(&balancer.address);
+        }
+        desired
     }
 }
 
@@ -295,50 +321,48 @@ impl Known {
                 .collect(),
             dead: nodes_that_are(Health::Dead).collect(),
         };
+        let networks = &self.services.networks;
+        let peer = |member: &Member| Peer {
+            name: member.name.as_str().into(),
+            underlay: member.address.ip(),
+            networks: networks.all().filter_map(|network| part(network, member)).collect(),
+            serves_dns: !out.suspected.contains(&member.name) && !out.dead.contains(&member.name),
+        };
+        let own = networks.all().filter_map(|network| {
+            let PeerNetwork { id, block, overlay } = part(network, me)?;
+            Some(Network {
+                id,
+                name: network.name.clone(),
+                cidr: network.cidr,
+                vni: network.vni,
+                block,
+                overlay,
+            })
+        });
+        let dead = members.iter().filter(|member| out.dead.contains(&member.name));
         Desired {
             node: LocalNode { name: me.name.as_str().into(), underlay: me.address.ip() },
-            networks: vec![Network {
-                id: DEFAULT_NETWORK,
-                name: "default".into(),
-                cidr: net(Ipv4Addr::new(10, 42, 0, 0), 16),
-                vni: DEFAULT_VNI,
-                block: block(me),
-                overlay: me.overlay(),
-            }],
-            peers: members
-                .iter()
-                .filter(|member| member.id != me.id)
-                .map(|member| peer(member, !out.suspected.contains(&member.name)))
-                .collect(),
+            networks: own.collect(),
+            peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
             pods,
-            service_cidr: net(Ipv4Addr::new(10, 43, 0, 0), 16),
+            service_cidr: SERVICES,
             node_port_addresses: match me.address.ip() {
                 IpAddr::V4(address) => BTreeSet::from([address, Ipv4Addr::LOCALHOST]),
                 IpAddr::V6(_) => BTreeSet::from([Ipv4Addr::LOCALHOST]),
             },
-            dead_blocks: members.iter().filter(|member| out.dead.contains(&member.name)).map(block).collect(),
+            dead_blocks: dead
+                .flat_map(|member| networks.all().filter_map(|network| network.block(member.block)))
+                .collect(),
             dns: Some(DNS),
-            services: self.services.without(out),
+            services: self.services.without(&me.name, out),
         }
     }
 }
 
-fn net(address: Ipv4Addr, length: u8) -> Ipv4Net {
-    // Lengths here are constants below 33.
-    Ipv4Net::new(address, length).expect("a prefix length of at most 32")
-}
-
-fn block(member: &Member) -> Ipv4Net {
-    net(Ipv4Addr::new(10, 42, member.block, 0), 24)
-}
-
-fn peer(member: &Member, serves_dns: bool) -> Peer {
-    Peer {
-        name: member.name.as_str().into(),
-        underlay: member.address.ip(),
-        networks: vec![PeerNetwork { id: DEFAULT_NETWORK, block: block(member), overlay: member.overlay() }],
-        serves_dns,
-    }
+/// A member's part of a network.
+fn part(network: &api::network::Network, member: &Member) -> Option<PeerNetwork> {
+    let block = network.block(member.block)?;
+    Some(PeerNetwork { id: networks::id(network), block, overlay: overlay(block) })
 }
 
 /// A pod of this node as its sandbox was made.
@@ -353,5 +377,5 @@ pub fn local_pod(spec: &PodSpec, address: Ipv4Addr, netns: PathBuf) -> LocalPod 
         address: mapping.host_address,
     });
     let host_ports = host_ports.collect();
-    LocalPod { uid: spec.uid.as_str().into(), network: DEFAULT_NETWORK, address, netns, host_ports }
+    LocalPod { uid: spec.uid.as_str().into(), address, netns, host_ports }
 }

@@ -28,6 +28,7 @@ use tracing::info;
 
 use crate::clock::spawn;
 use crate::context::MemberContext;
+use crate::node::fabric::networks::Networks;
 use crate::objects::decode_object;
 
 /// Wakes the task of a pod when its containers did something.
@@ -113,12 +114,14 @@ impl Worker {
 
     /// A boot forgets who has which address; the store does not.
     fn keep_addresses(&self, view: &View) {
+        let (networks, machine) = (Networks::in_view(view), self.cluster.identity.member.block);
         for (uid, pod) in self.own(view) {
             let stays = !pod.is_deleting() && !matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
             if let Ok(address) = pod.text("/status/podIP").parse()
                 && stays
+                && let Some(block) = networks.of_address(address).and_then(|network| network.block(machine))
             {
-                self.cluster.addresses.keep(uid.as_str(), address);
+                self.cluster.addresses.keep(uid.as_str(), address, block);
             }
         }
     }

@@ -103,7 +103,9 @@ impl Objects {
                 return Err(target.not_found());
             };
             let object = decode_object(entry)?;
-            match check_preconditions(target, &object, options) {
+            match check_preconditions(target, &object, options)
+                .and_then(|()| check_unused(target, &object, &view))
+            {
                 Err(_) if attempt == 0 => continue,
                 met => met?,
             }
@@ -152,6 +154,19 @@ fn check_lasting(target: Target<'_>) -> Result<(), ApiError> {
     let Kind { plural, singular, .. } = target.kind;
     let why = format!("{plural} \"{}\" is forbidden: this {singular} may not be deleted", target.name);
     Err(ApiError::Forbidden(why))
+}
+
+fn check_unused(target: Target<'_>, object: &Object, view: &raft_store::View) -> Result<(), ApiError> {
+    let named = match (Rules::of(target.kind).users)(object, view).as_slice() {
+        [] => return Ok(()),
+        [one] => one.clone(),
+        [one, more @ ..] => format!("{one} and {} more", more.len()),
+    };
+    let Target { kind, name, .. } = target;
+    Err(ApiError::Forbidden(format!(
+        "{} {name} is in use by {named}: remove what uses it first",
+        kind.singular
+    )))
 }
 
 fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOptions) -> Result<(), ApiError> {

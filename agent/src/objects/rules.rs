@@ -11,7 +11,7 @@ use raft_store::View;
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::{namespace, pod, secret, service};
+use super::{namespace, network, pod, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -33,6 +33,8 @@ pub struct Rules {
     pub seals: bool,
     /// Whether an object of this name may be deleted.
     pub can_go: fn(&str) -> bool,
+    /// Who needs it: it is not deleted before they are.
+    pub users: fn(&Object, &View) -> Vec<String>,
     /// Seconds that it has to end.
     pub grace: fn(&Object, &DeleteOptions) -> i64,
     /// Changes one that is on its way out.
@@ -49,12 +51,30 @@ const BASE: Rules = Rules {
     holds: |_| Vec::new(),
     seals: false,
     can_go: |_| true,
+    users: |_, _| Vec::new(),
     grace: |_, _| 0,
     end: |_, _, _| {},
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 15] = [
+static RULES: [Rules; 17] = [
+    Rules {
+        kind: "Network",
+        keep: network::keep,
+        allocate: |old, new, view, _| match old {
+            None => network::allocate(new, view, &network::own_subnets()),
+            Some(_) => Ok(TransactionBuilder::new()),
+        },
+        can_go: |name| name != api::network::DEFAULT,
+        users: network::users,
+        ..BASE
+    },
+    Rules {
+        kind: "AddressPool",
+        allocate: |old, new, view, _| network::allocate_pool(old, new, view),
+        users: network::users_of_pool,
+        ..BASE
+    },
     Rules {
         kind: "Namespace",
         prepare: namespace::prepare,

@@ -3,6 +3,7 @@
 //! Decides which are given. Each is a record in the store; a transaction that takes one expects its absence.
 
 use api::Object;
+use api::balancer::HOLDER;
 use api::errors::{ApiError, Cause};
 use api::validate::service::NODE_PORTS;
 use raft_store::View;
@@ -17,6 +18,9 @@ const PORTS: &str = "a/port/";
 
 /// A service written without its addresses keeps those that it has.
 pub fn keep_addresses(old: &Object, new: &mut Object) {
+    if let Some(holder) = old.annotation(HOLDER) {
+        new.set_annotation(HOLDER, holder);
+    }
     if new.text("/spec/type") == "ExternalName" {
         return;
     }
@@ -99,14 +103,10 @@ fn ports_mut(service: &mut Object) -> impl Iterator<Item = &mut Value> {
     service.0.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// The node ports that a service holds.
+/// The node ports that a service holds, each once.
 fn node_ports(service: &Object) -> Vec<i64> {
-    service
-        .list("/spec/ports")
-        .iter()
-        .filter_map(|port| port["nodePort"].as_i64())
-        .filter(|port| *port > 0)
-        .collect()
+    let ports = service.list("/spec/ports").iter().filter_map(|port| port["nodePort"].as_i64());
+    ports.filter(|port| *port > 0).collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }
 
 fn refused(object: &Object, cause: Cause) -> ApiError {
@@ -177,6 +177,14 @@ fn choose_ports(
         let free = |number: i64| view.get(format!("{PORTS}{number}").as_bytes()).is_none();
         let chosen = match asked {
             Some(number) if before.contains(&number) => continue,
+            // A TCP and a UDP port may share one.
+            Some(number)
+                if object.list("/spec/ports")[..index]
+                    .iter()
+                    .any(|other| other["nodePort"] == number && other["protocol"] != port["protocol"]) =>
+            {
+                continue;
+            }
             Some(number) if free(number) => number,
             Some(number) => {
                 let field = format!("spec.ports[{index}].nodePort");
@@ -184,6 +192,11 @@ fn choose_ports(
                     object,
                     Cause::invalid(&field, &json!(number), "provided port is already allocated"),
                 ));
+            }
+            None if object.text("/spec/type") == "LoadBalancer"
+                && object.0["spec"]["allocateLoadBalancerNodePorts"] == false =>
+            {
+                continue;
             }
             None => {
                 let start = (random() % span as u64) as i64;

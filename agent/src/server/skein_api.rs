@@ -5,6 +5,7 @@
 pub(crate) mod containers;
 mod images;
 pub(crate) mod machine_usage;
+pub(crate) mod network;
 pub(crate) mod upkeep;
 pub(crate) mod users;
 
@@ -55,6 +56,8 @@ pub async fn answer(
             let ca = &cluster.identity.ca_certificate;
             Ok(http::json(200, &json!({"ca": ca, "addresses": machines})))
         }
+        (Method::GET, ["network", "check"]) => network::check(cluster).await,
+        (Method::GET, ["network", "subnets"]) => network::subnets(),
         (Method::POST, ["users"]) => users::add(cluster, request).await,
         (Method::PUT, ["users", name]) => users::passwd(cluster, name, request).await,
         (Method::PUT, ["repositories", name @ ..]) => {

@@ -2,6 +2,8 @@
 //!
 //! Decides nothing: it is data.
 
+mod skein;
+
 use super::Kind;
 use crate::names::NameForm;
 use crate::{tables, validate};
@@ -71,7 +73,7 @@ pub static OLDER: [Kind; 1] = [Kind {
 }];
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 37] = [
+pub static KINDS: [Kind; 39] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -553,43 +555,9 @@ pub static KINDS: [Kind; 37] = [
         cells: tables::rest::lease,
         ..BASE
     },
-    Kind {
-        group: "skein.dev",
-        kind: "Image",
-        plural: "images",
-        singular: "image",
-        short_names: &["img"],
-        namespaced: false,
-        name_form: NameForm::PathSegment,
-        type_name: "skein.v1.Image",
-        columns: tables::IMAGE,
-        cells: tables::image,
-        validate: validate::image,
-        ..BASE
-    },
-    Kind {
-        group: "skein.dev",
-        kind: "User",
-        plural: "users",
-        singular: "user",
-        namespaced: false,
-        name_form: NameForm::Label,
-        type_name: "skein.v1.User",
-        columns: tables::USER,
-        cells: tables::user,
-        ..BASE
-    },
-    Kind {
-        group: "skein.dev",
-        kind: "Repository",
-        plural: "repositories",
-        singular: "repository",
-        short_names: &["repo"],
-        namespaced: false,
-        name_form: NameForm::PathSegment,
-        type_name: "skein.v1.Repository",
-        columns: tables::REPOSITORY,
-        cells: tables::repository,
-        ..BASE
-    },
+    skein::IMAGE,
+    skein::USER,
+    skein::REPOSITORY,
+    skein::NETWORK,
+    skein::ADDRESS_POOL,
 ];

@@ -144,7 +144,10 @@ fn merge_list(field: &Field, target: &mut Vec<Value>, patch: &[Value]) -> Result
         let wanted = item
             .get(key)
             .ok_or_else(|| StrategicError::NoKey { field: field.name.clone(), key: key.clone() })?;
-        let at = target.iter().position(|found| found.get(key) == Some(wanted));
+        let is_meant = |found: &Value| found.get(key) == Some(wanted);
+        // Of two ports of one number, the one with this protocol.
+        let exact = target.iter().position(|found| is_meant(found) && found["protocol"] == item["protocol"]);
+        let at = exact.or_else(|| target.iter().position(is_meant));
         match (at, item[PATCH] == "delete") {
             (_, true) => target.retain(|found| found.get(key) != Some(wanted)),
             (Some(at), false) => merge_value(element, &mut target[at], item)?,

@@ -1,11 +1,34 @@
 //! The patch that turns what was applied last into what is applied now, leaving everybody else's fields alone.
 //!
 //! Decides like `kubectl apply`: what the new document says is set, what only the last one said is deleted. The result is a strategic
-//! merge patch. It must not look at the live object: the server merges.
+//! merge patch. It must not look at the live object's fields: the server merges.
 
 use serde_json::{Map, Value, json};
 
 use crate::schema::{Field, Schema, Shape, Type};
+
+/// The annotation in which `apply` keeps the document that it was given.
+pub const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// kubectl takes a TCP and a UDP port of one number for one. Its patch also carries the document that it applies: where that or the last
+/// one has such a pair, this is the patch that was meant.
+pub fn mended(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
+    let applied =
+        |of: &Value| serde_json::from_str::<Value>(of["metadata"]["annotations"][APPLIED].as_str()?).ok();
+    let (new, last) = (applied(patch)?, applied(live)?);
+    let spec = create(type_name, &last, &new).get_mut("spec").filter(|spec| replaces_list(spec))?.take();
+    let mut mended = patch.clone();
+    mended["spec"] = spec;
+    Some(mended)
+}
+
+fn replaces_list(patch: &Value) -> bool {
+    match patch {
+        Value::Array(items) => items.iter().any(|item| item["$patch"] == "replace" || replaces_list(item)),
+        Value::Object(map) => map.values().any(replaces_list),
+        _ => false,
+    }
+}
 
 /// The patch from `last` to `new`, both of the named type.
 pub fn create(type_name: &str, last: &Value, new: &Value) -> Value {

@@ -21,6 +21,10 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         let why = format!("only deletion is allowed, but found new scheduling gate {}", added["name"]);
         return vec![Cause::forbidden("spec.schedulingGates", &why)];
     }
+    if crate::network::named_by(old) != crate::network::named_by(new) {
+        let why = "a pod stays in its network: make it anew in the other one";
+        return vec![Cause::forbidden(&format!("metadata.annotations[{}]", crate::network::NETWORK), why)];
+    }
     let placed = old.text("/spec/nodeName");
     let stays = placed.is_empty() || placed == new.text("/spec/nodeName");
     let before = old.list("/spec/ephemeralContainers");

@@ -8,6 +8,7 @@ use super::pod::one_of;
 use crate::errors::Cause;
 use crate::names;
 use crate::object::Object;
+use crate::prefix::Ipv4Net;
 
 /// Ports that NodePort services may have (Kubernetes' default range).
 pub const NODE_PORTS: std::ops::RangeInclusive<i64> = 30_000..=32_767;
@@ -20,18 +21,53 @@ pub fn check(object: &Object) -> Vec<Cause> {
     let ports = spec["ports"].as_array().map(Vec::as_slice).unwrap_or(&[]);
     let headless = spec["clusterIP"] == "None";
     if spec["type"] == "ExternalName" {
-        if names::problem(names::NameForm::Subdomain, spec["externalName"].as_str().unwrap_or("")).is_some() {
+        let name = object.text("/spec/externalName");
+        if names::problem(names::NameForm::Subdomain, name.strip_suffix('.').unwrap_or(name)).is_some() {
             causes.push(Cause::invalid("spec.externalName", &spec["externalName"], "must be a DNS name"));
         }
     } else if ports.is_empty() && !headless {
         causes.push(Cause::required("spec.ports", ""));
     }
     families(spec, &mut causes);
+    traffic(object, &mut causes);
     for (index, port) in ports.iter().enumerate() {
         check_port(index, port, ports, &mut causes);
     }
     causes.extend(super::labels("spec.selector", spec.get("selector")));
     causes
+}
+
+/// Who may come, by which addresses, and where they are led.
+fn traffic(service: &Object, causes: &mut Vec<Cause>) {
+    let spec = &service.0["spec"];
+    for policy in ["externalTrafficPolicy", "internalTrafficPolicy"] {
+        one_of("spec", spec, policy, &["Cluster", "Local"], causes);
+    }
+    let seconds = &spec["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"];
+    if seconds.as_i64().is_some_and(|seconds| !(1..=86_400).contains(&seconds)) {
+        let field = "spec.sessionAffinityConfig.clientIP.timeoutSeconds";
+        causes.push(Cause::invalid(field, seconds, "must be between 1 and 86400"));
+    }
+    if !service.list("/spec/externalIPs").is_empty() {
+        let why = "with it any service could take the traffic to any address (CVE-2020-8554). Use type LoadBalancer with \
+                   loadBalancerIP, after 'skein address-pool add ADDRESS'";
+        causes.push(Cause::forbidden("spec.externalIPs", why));
+    }
+    for (index, range) in service.list("/spec/loadBalancerSourceRanges").iter().enumerate() {
+        let text = range.as_str().unwrap_or("").trim();
+        // One of IPv6 lets nobody in here.
+        if text.parse::<Ipv4Net>().is_err() && !text.contains(':') {
+            let field = format!("spec.loadBalancerSourceRanges[{index}]");
+            causes.push(Cause::invalid(&field, range, "must be a range such as 192.0.2.0/24"));
+        }
+    }
+    if spec["type"] == "LoadBalancer" && spec["clusterIP"] == "None" {
+        causes.push(Cause::invalid(
+            "spec.clusterIP",
+            &spec["clusterIP"],
+            "a LoadBalancer cannot be headless",
+        ));
+    }
 }
 
 /// Services have IPv4 addresses. One without address and selector may say of its endpoints what it likes.

@@ -20,7 +20,7 @@ const COMPOSE: Answer = Meanwhile(
     "'kompose convert' makes manifests of a compose file, and 'skein apply -f DIRECTORY' starts them",
 );
 const ONE_NETWORK: Answer =
-    Instead("all containers of a cluster are in one network, with nothing to create or to connect");
+    Instead("a container is in one network for good: 'skein run --network NAME IMAGE' makes it there");
 const NOMAD_JOB: Answer =
     Instead("write it as a Deployment or a Job of Kubernetes, then 'skein apply -f FILE' runs it");
 const SEARCH: Answer = Instead("look on the registry's own page, then 'skein pull IMAGE'");
@@ -51,8 +51,8 @@ const TABLE: &[(&str, Answer)] = &[
     ("compose", COMPOSE),
     ("up", COMPOSE),
     ("down", Instead("'skein delete -f FILE' removes what 'skein apply -f FILE' made")),
-    ("network", ONE_NETWORK),
-    ("net", ONE_NETWORK),
+    ("network connect", ONE_NETWORK),
+    ("network disconnect", ONE_NETWORK),
     ("container create", Instead("'skein run -d IMAGE' makes a container and starts it")),
     ("container update", UNCHANGED),
     ("container rename", UNCHANGED),

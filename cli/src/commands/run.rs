@@ -114,7 +114,10 @@ pub struct Run {
     /// A first process that reaps others.
     #[arg(long)]
     init: bool,
-    /// 'host' for the machine's own network.
+    /// A further name in its network; several containers may share one.
+    #[arg(long, alias = "net-alias", value_name = "NAME")]
+    network_alias: Vec<String>,
+    /// One of 'skein network ls', or 'host' for the machine's own.
     #[arg(long, visible_alias = "net")]
     network: Option<String>,
     /// 'host' for the machine's processes.
@@ -174,6 +177,7 @@ impl Run {
             is_missing: &|path| self.node.is_none() && !std::path::Path::new(path).exists(),
         };
         let (mut pod, named) = pod::pod(self, &around).map_err(usage)?;
+        super::network::place(client, &mut pod, self.network.as_deref(), &self.network_alias).await?;
         images::ready(client, self.image(), &self.pull).await?;
         machine::publish(client, self, &mut pod).await?;
         for volume in named {

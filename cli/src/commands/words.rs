@@ -2,10 +2,12 @@
 //!
 //! Decides which kinds and names are meant.
 
+use api::Object;
 use api::kinds::{KINDS, Kind};
 
 use super::CommandError;
 use super::line::nearest;
+use crate::client::Client;
 
 /// The kind behind a word, or the words that would do.
 pub fn kind(word: &str) -> Result<&'static Kind, CommandError> {
@@ -52,6 +54,19 @@ pub fn resolve(words: &[String]) -> Result<Vec<(&'static Kind, Option<String>)>,
 /// The path of an object.
 pub fn path(kind: &Kind, namespace: &str, name: &str) -> String {
     format!("{}/{}", kind.path(Some(namespace)), crate::client::escape(name))
+}
+
+/// All objects of a kind, in all namespaces.
+pub async fn all(client: &Client, word: &str) -> Result<Vec<Object>, CommandError> {
+    let list = Object(client.get(&kind(word)?.path(None)).await?);
+    Ok(list.list("/items").iter().cloned().map(Object).collect())
+}
+
+/// Deletes an object that is in no namespace, and prints its name.
+pub async fn remove(client: &Client, word: &str, name: &str) -> Result<(), CommandError> {
+    client.ask(hyper::Method::DELETE, &path(kind(word)?, "", name), "application/json", Vec::new()).await?;
+    println!("{name}");
+    Ok(())
 }
 
 /// `deployment.apps/web`.

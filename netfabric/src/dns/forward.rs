@@ -6,21 +6,24 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::Record;
+use hickory_proto::op::{Edns, Message, Query, ResponseCode};
+use hickory_proto::rr::{RData, Record};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 const PATIENCE: Duration = Duration::from_millis(1500);
 const CACHE_ENTRIES: usize = 4096;
 /// The longest that an answer is kept, whatever its servers say.
 const LONGEST_SECONDS: u32 = 300;
-/// How long it is remembered that there is no answer.
-const NEGATIVE_SECONDS: u32 = 5;
+/// The longest that it is remembered that there is none.
+const NEGATIVE_SECONDS: u32 = 30;
+/// Questions under way, each with a socket. Further ones fail at once.
+static UNDER_WAY: Semaphore = Semaphore::const_new(512);
 
 /// Another server's answer.
 #[derive(Clone, Debug)]
@@ -36,65 +39,81 @@ type Key = (String, u16);
 struct Kept {
     since: Instant,
     until: Instant,
-    reply: Arc<Forwarded>,
+    reply: Forwarded,
 }
 
-/// Asks other servers, in their order.
+/// Asks other servers, in their order; one that is silent goes to the end.
 #[derive(Debug, Default)]
-pub struct Forwarder {
+pub struct Forwarder(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
     upstreams: Vec<SocketAddr>,
-    cache: Mutex<BTreeMap<Key, Kept>>,
+    cache: BTreeMap<Key, Kept>,
 }
 
 impl Forwarder {
-    pub fn new(upstreams: Vec<SocketAddr>) -> Self {
-        Self { upstreams, cache: Mutex::default() }
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
+        self.state().upstreams = upstreams;
     }
 
     /// The answer of the cache or of the first server that gives one; `None` when none does.
-    pub async fn ask(&self, name: &str, query: &Query) -> Option<Arc<Forwarded>> {
+    pub async fn ask(&self, name: &str, query: &Query) -> Option<Forwarded> {
         let key = (name.to_owned(), u16::from(query.query_type()));
-        if let Some(found) = self.cached(&key) {
+        if let Some(found) = self.state().cached(&key, now()) {
             return Some(found);
         }
-        for upstream in &self.upstreams {
-            match exchange(*upstream, query).await {
-                Ok(reply) if reply.code != ResponseCode::ServFail && reply.code != ResponseCode::Refused => {
-                    let reply = Arc::new(reply);
-                    self.keep(key, reply.clone());
+        let _turn = UNDER_WAY.try_acquire().ok()?;
+        let upstreams = self.state().upstreams.clone();
+        for upstream in upstreams {
+            match exchange(upstream, query).await {
+                Ok(reply) if matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) => {
+                    self.state().keep(key, reply.clone(), now());
                     return Some(reply);
                 }
                 Ok(reply) => tracing::debug!(%upstream, name, code = %reply.code, "server did not answer"),
-                Err(error) => tracing::debug!(%upstream, name, %error, "server not reachable"),
+                Err(error) => {
+                    tracing::debug!(%upstream, name, %error, "server not reachable");
+                    self.state().upstreams.sort_by_key(|other| *other == upstream);
+                }
             }
         }
         None
     }
+}
 
-    fn cached(&self, key: &Key) -> Option<Arc<Forwarded>> {
-        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = now();
-        let kept = cache.get(key).filter(|kept| kept.until > now)?;
+impl State {
+    fn cached(&self, key: &Key, now: Instant) -> Option<Forwarded> {
+        let kept = self.cache.get(key).filter(|kept| kept.until > now)?;
         let age = now.duration_since(kept.since).as_secs() as u32;
-        let mut aged = Forwarded::clone(&kept.reply);
+        let mut aged = kept.reply.clone();
         for record in aged.answers.iter_mut().chain(&mut aged.authorities) {
             record.ttl = record.ttl.saturating_sub(age);
         }
-        Some(Arc::new(aged))
+        Some(aged)
     }
 
-    fn keep(&self, key: Key, reply: Arc<Forwarded>) {
-        let now = now();
-        let seconds = reply.answers.iter().map(|record| record.ttl).min().unwrap_or(NEGATIVE_SECONDS);
+    /// That there is no answer is kept for as long as the zone says (RFC 2308).
+    fn keep(&mut self, key: Key, reply: Forwarded, now: Instant) {
+        let negative = reply.authorities.iter().filter_map(|record| match &record.data {
+            RData::SOA(zone) => Some(record.ttl.min(zone.minimum).min(NEGATIVE_SECONDS)),
+            _ => None,
+        });
+        let Some(seconds) = reply.answers.iter().map(|record| record.ttl).chain(negative).min() else {
+            return;
+        };
+        if self.cache.len() >= CACHE_ENTRIES {
+            // The half that would end first makes room.
+            let mut ends: Vec<Instant> = self.cache.values().map(|kept| kept.until).collect();
+            let middle = *ends.select_nth_unstable(CACHE_ENTRIES / 2).1;
+            self.cache.retain(|_, kept| kept.until > middle);
+        }
         let until = now + Duration::from_secs(u64::from(seconds.min(LONGEST_SECONDS)));
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.len() >= CACHE_ENTRIES {
-            cache.retain(|_, kept| kept.until > now);
-        }
-        if cache.len() >= CACHE_ENTRIES {
-            cache.clear();
-        }
-        cache.insert(key, Kept { since: now, until, reply });
+        self.cache.insert(key, Kept { since: now, until, reply });
     }
 }
 
@@ -108,12 +127,20 @@ async fn exchange(upstream: SocketAddr, query: &Query) -> io::Result<Forwarded> 
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(query.clone());
+    let plain = question.to_vec().map_err(io::Error::other)?;
+    question.edns.insert(Edns::new()).set_max_payload(super::UDP_PAYLOAD);
     let bytes = question.to_vec().map_err(io::Error::other)?;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     let mut reply =
         timeout(PATIENCE, by_udp(upstream, question.metadata.id, query, &bytes)).await.map_err(late)??;
+    // A server that does not know EDNS.
+    if reply.metadata.response_code == ResponseCode::FormErr {
+        reply = timeout(PATIENCE, by_udp(upstream, question.metadata.id, query, &plain))
+            .await
+            .map_err(late)??;
+    }
     if reply.metadata.truncation {
-        reply = timeout(PATIENCE, by_tcp(upstream, &bytes)).await.map_err(late)??;
+        reply = timeout(PATIENCE, by_tcp(upstream, &plain)).await.map_err(late)??;
     }
     Ok(Forwarded {
         code: reply.metadata.response_code,

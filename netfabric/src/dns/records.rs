@@ -3,11 +3,12 @@
 //! Decides, from services and pods, the answer to a name and type: found, known without such records, unknown, or not
 //! ours. Pure. Must not ask anybody.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::DOMAIN;
 use crate::desired::Protocol;
+use crate::net::Ipv4Net;
 
 /// The version of the Kubernetes DNS specification that the names follow.
 const VERSION: &str = "1.1.0";
@@ -21,7 +22,9 @@ pub struct NamedService {
     pub namespace: String,
     /// What its name leads to.
     pub addresses: ServiceAddresses,
-    /// Its ports, unless its endpoints have their own; those with a name get an SRV record.
+    /// Its ready endpoints, each of which has a name below the service's.
+    pub endpoints: Vec<NamedEndpoint>,
+    /// Its ports, unless its endpoints have their own.
     pub ports: Vec<NamedPort>,
 }
 
@@ -31,12 +34,12 @@ pub enum ServiceAddresses {
     /// One virtual address.
     Vip(Ipv4Addr),
     /// Headless: its endpoints.
-    Endpoints(Vec<NamedEndpoint>),
+    Endpoints,
     /// Another name, mostly outside of the cluster.
     Alias(String),
 }
 
-/// An endpoint of a headless service.
+/// An endpoint of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedEndpoint {
     /// Its address.
@@ -58,19 +61,25 @@ pub struct NamedPort {
     pub port: u16,
 }
 
-/// A pod, found by its address.
+/// A pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedPod {
     /// Its namespace.
     pub namespace: String,
     /// Its address.
     pub address: Ipv4Addr,
+    /// What its network calls it, in lower case, its own name first.
+    pub names: Vec<String>,
 }
 
-/// All names of the cluster.
+/// The names that one network knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Records {
     names: BTreeMap<String, Named>,
+    /// Addresses whose names nobody outside knows.
+    ranges: Vec<Ipv4Net>,
+    /// What the pods of other networks know instead.
+    apart: Vec<(Ipv4Net, Records)>,
 }
 
 /// What hangs on a name.
@@ -78,6 +87,8 @@ pub struct Records {
 pub struct Named {
     /// Addresses.
     pub addresses: Vec<Ipv4Addr>,
+    /// The first of them is the best, and they do not take turns.
+    pub is_ordered: bool,
     /// Ports and the names to find them at.
     pub services: Vec<(u16, String)>,
     /// Names, of an address.
@@ -100,8 +111,9 @@ pub enum Meaning<'a> {
 }
 
 impl Records {
-    /// All records of these services and pods.
+    /// All records of a network with these services and pods.
     pub fn build<'a>(
+        network: &str,
         services: impl IntoIterator<Item = &'a NamedService>,
         pods: impl IntoIterator<Item = &'a NamedPod>,
     ) -> Self {
@@ -110,19 +122,51 @@ impl Records {
         records.at(format!("svc.{DOMAIN}"));
         records.at(format!("pod.{DOMAIN}"));
         records.at(format!("dns-version.{DOMAIN}")).text = Some(VERSION);
-        // Of an address that services and others share, a service's name is the first.
+        // Services go first, with their names and with those of their endpoints' addresses.
+        let mut taken = BTreeSet::new();
         for service in services {
             records.add_service(service);
+            taken.insert((&service.namespace, &service.name));
         }
         for pod in pods {
-            records.add_pod(pod);
+            for (index, name) in pod.names.iter().enumerate() {
+                let full = format!("{name}.{}", network.to_lowercase());
+                if index == 0 {
+                    records.add_only_pointer(&full, pod.address);
+                }
+                records.add_address(&full, pod.address);
+                records.add_address(name, pod.address);
+                // Where the search list of its namespace's pods looks first.
+                if !taken.contains(&(&pod.namespace, name)) {
+                    records.add_address(&format!("{name}.{}.svc.{DOMAIN}", pod.namespace), pod.address);
+                }
+            }
+            let name = format!("{}.{}.pod.{DOMAIN}", dashed(pod.address), pod.namespace);
+            records.add_address(&name, pod.address);
+            records.add_only_pointer(&name, pod.address);
         }
         records
     }
 
-    /// A name outside of the cluster's domain that the cluster answers for.
+    /// Nobody outside is asked for the names of these addresses.
+    pub fn with_ranges(self, ranges: Vec<Ipv4Net>) -> Self {
+        Self { ranges, ..self }
+    }
+
+    /// Who asks from one of these ranges gets its records.
+    pub fn beside(self, apart: Vec<(Ipv4Net, Records)>) -> Self {
+        Self { apart, ..self }
+    }
+
+    /// The records for a client.
+    pub fn seen_by(&self, client: Ipv4Addr) -> &Self {
+        self.apart.iter().find(|(range, _)| range.contains(client)).map_or(self, |(_, records)| records)
+    }
+
+    /// A name of the cluster itself.
     pub fn with_name(mut self, name: &str, addresses: &[Ipv4Addr]) -> Self {
-        self.names.entry(name.to_owned()).or_default().addresses = addresses.to_vec();
+        *self.at(name.to_owned()) =
+            Named { addresses: addresses.to_vec(), is_ordered: true, ..Named::default() };
         self
     }
 
@@ -131,6 +175,11 @@ impl Records {
         match self.names.get(name) {
             Some(named) => Meaning::Known(named),
             None if name.ends_with(&format!(".{DOMAIN}")) => Meaning::Unknown,
+            None if reversed(name)
+                .is_some_and(|address| self.ranges.iter().any(|range| range.contains(address))) =>
+            {
+                Meaning::Unknown
+            }
             None => Meaning::Foreign,
         }
     }
@@ -148,19 +197,18 @@ impl Records {
         self.names.entry(name).or_default()
     }
 
-    fn add_pod(&mut self, pod: &NamedPod) {
-        let name = format!("{}.{}.pod.{DOMAIN}", dashed(pod.address), pod.namespace);
-        self.add_address(&name, pod.address);
+    fn add_address(&mut self, name: &str, address: Ipv4Addr) {
+        add_new(&mut self.at(name.to_owned()).addresses, address);
     }
 
-    fn add_address(&mut self, name: &str, address: Ipv4Addr) {
-        let addresses = &mut self.at(name.to_owned()).addresses;
-        if !addresses.contains(&address) {
-            addresses.push(address);
-        }
-        let pointers = &mut self.at(reverse(address)).pointers;
-        if !pointers.iter().any(|pointer| pointer == name) {
-            pointers.push(name.to_owned());
+    fn add_pointer(&mut self, name: &str, address: Ipv4Addr) {
+        add_new(&mut self.at(reverse(address)).pointers, name.to_owned());
+    }
+
+    /// Names an address that has no name yet.
+    fn add_only_pointer(&mut self, name: &str, address: Ipv4Addr) {
+        if !self.names.contains_key(&reverse(address)) {
+            self.add_pointer(name, address);
         }
     }
 
@@ -169,38 +217,54 @@ impl Records {
         match &service.addresses {
             ServiceAddresses::Vip(vip) => {
                 self.add_address(&name, *vip);
+                self.add_pointer(&name, *vip);
                 self.add_ports(&name, &name, &service.ports);
             }
-            ServiceAddresses::Endpoints(endpoints) => {
-                self.at(name.clone());
-                for endpoint in endpoints {
-                    self.add_endpoint(&name, endpoint);
-                }
-            }
+            // Without a ready endpoint the name is not there (Kubernetes' DNS specification, 2.4.1).
+            ServiceAddresses::Endpoints => {}
             ServiceAddresses::Alias(other) => {
                 self.at(name).alias = Some(other.trim_end_matches('.').to_lowercase());
+                return;
+            }
+        }
+        for NamedEndpoint { address, hostname, ports } in &service.endpoints {
+            let own = format!("{}.{name}", hostname.clone().unwrap_or_else(|| dashed(*address)));
+            let is_headless = service.addresses == ServiceAddresses::Endpoints;
+            self.add_address(&own, *address);
+            if is_headless || hostname.is_some() {
+                self.add_pointer(&own, *address);
+            }
+            if is_headless {
+                self.add_address(&name, *address);
+                self.add_ports(&name, &own, ports);
             }
         }
     }
 
-    fn add_endpoint(&mut self, service: &str, endpoint: &NamedEndpoint) {
-        let label = endpoint.hostname.clone().unwrap_or_else(|| dashed(endpoint.address));
-        let own = format!("{label}.{service}");
-        self.add_address(&own, endpoint.address);
-        let addresses = &mut self.at(service.to_owned()).addresses;
-        if !addresses.contains(&endpoint.address) {
-            addresses.push(endpoint.address);
-        }
-        self.add_ports(service, &own, &endpoint.ports);
-    }
-
+    /// Under the ports' names, and all under the service's own, by which members of a StatefulSet find each other.
     fn add_ports(&mut self, service: &str, target: &str, ports: &[NamedPort]) {
+        if ports.is_empty() {
+            self.at(service.to_owned()).services.push((0, target.to_owned()));
+        }
         for port in ports {
-            let Some(name) = &port.name else { continue };
-            let at = format!("_{name}._{}.{service}", port.protocol.name());
-            self.at(at).services.push((port.port, target.to_owned()));
+            let named = port.name.iter().map(|name| format!("_{name}._{}.{service}", port.protocol.name()));
+            for name in named.chain([service.to_owned()]) {
+                add_new(&mut self.at(name).services, (port.port, target.to_owned()));
+            }
         }
     }
+}
+
+fn add_new<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    if !list.contains(&item) {
+        list.push(item);
+    }
+}
+
+/// The address that a name of the reverse zone stands for.
+fn reversed(name: &str) -> Option<Ipv4Addr> {
+    let backwards: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
+    Some(backwards.to_bits().swap_bytes().into())
 }
 
 fn dashed(address: Ipv4Addr) -> String {
@@ -222,6 +286,7 @@ mod tests {
             name: "web".to_owned(),
             namespace: "default".to_owned(),
             addresses: ServiceAddresses::Vip([10, 43, 1, 1].into()),
+            endpoints: Vec::new(),
             ports: vec![port.clone()],
         };
         let endpoint = |last, hostname: Option<&str>| NamedEndpoint {
@@ -231,11 +296,18 @@ mod tests {
         };
         let db = NamedService {
             name: "db".to_owned(),
-            addresses: ServiceAddresses::Endpoints(vec![endpoint(10, Some("db-0")), endpoint(11, None)]),
+            addresses: ServiceAddresses::Endpoints,
+            endpoints: vec![endpoint(10, Some("db-0")), endpoint(11, None)],
             ..web.clone()
         };
-        let pod = NamedPod { namespace: "default".to_owned(), address: [10, 42, 1, 10].into() };
-        Records::build(&[web, db], &[pod])
+        let empty = NamedService { name: "empty".to_owned(), endpoints: Vec::new(), ..db.clone() };
+        let pod = |last, names: &[&str]| NamedPod {
+            namespace: "default".to_owned(),
+            address: [10, 42, 1, last].into(),
+            names: names.iter().map(ToString::to_string).collect(),
+        };
+        let pods = [pod(10, &[]), pod(20, &["one", "both", "web"]), pod(21, &["two", "both"])];
+        Records::build("shop", &[web, db, empty], &pods).with_ranges(vec!["10.42.0.0/16".parse().unwrap()])
     }
 
     fn known(name: &str) -> Named {
@@ -257,8 +329,21 @@ mod tests {
     fn headless_services_lead_to_their_endpoints() {
         assert_eq!(known("db.default.svc.cluster.local").addresses.len(), 2);
         assert_eq!(known("db-0.db.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
+        assert_eq!(known("db.default.svc.cluster.local").services.len(), 2);
+        assert_eq!(records().find("empty.default.svc.cluster.local"), Meaning::Unknown);
         let targets = known("_http._tcp.db.default.svc.cluster.local").services;
         assert_eq!(targets[1], (8080, "10-42-1-11.db.default.svc.cluster.local".to_owned()));
+    }
+
+    #[test]
+    fn containers_have_names_and_share_aliases_but_take_no_service_s() {
+        for name in ["both", "both.shop", "both.default.svc.cluster.local"] {
+            assert_eq!(known(name).addresses.len(), 2, "{name}");
+        }
+        assert_eq!(known("20.1.42.10.in-addr.arpa").pointers, ["one.shop"]);
+        assert_eq!(known("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
+        assert_eq!(records().find("22.1.42.10.in-addr.arpa"), Meaning::Unknown);
+        assert_eq!(records().find("22.1.41.10.in-addr.arpa"), Meaning::Foreign);
     }
 
     #[test]
@@ -268,6 +353,6 @@ mod tests {
         assert_eq!(records().find("nope.default.svc.cluster.local"), Meaning::Unknown);
         assert_eq!(records().find("example.com"), Meaning::Foreign);
         assert_eq!(records().find("notcluster.local"), Meaning::Foreign);
-        assert_eq!(Records::build(&[], &[]).find("svc.cluster.local"), Meaning::Known(&Named::default()));
+        assert_eq!(Records::build("", &[], &[]).find("svc.cluster.local"), Meaning::Known(&Named::default()));
     }
 }

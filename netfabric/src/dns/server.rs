@@ -2,16 +2,17 @@
 //!
 //! Decides response codes and what goes into which section. Must not decide what a name means (`records`).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::str::FromStr;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Edns, Header, HeaderCounts, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
-use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_server::Server;
 use hickory_server::net::runtime::Time;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
@@ -21,15 +22,15 @@ use nix::sys::socket::{
 };
 use tokio::sync::watch;
 
-use super::DOMAIN;
-use super::forward::Forwarder;
+use super::forward::{Forwarded, Forwarder};
 use super::records::{Meaning, Named, Records};
+use super::{DOMAIN, SERVER, UDP_PAYLOAD};
 
 /// Seconds that clients may keep an answer: endpoints change.
 const TTL_SECONDS: u32 = 5;
 /// How many names may stand for each other in a row.
 const ALIASES_MAX: usize = 8;
-const UDP_PAYLOAD: u16 = 1232;
+
 const TCP_IDLE: Duration = Duration::from_secs(10);
 const TCP_BUFFER: usize = 64 * 1024;
 
@@ -43,10 +44,7 @@ pub enum ServeError {
 
 /// Bound sockets, for a server in another network namespace than the caller's.
 #[derive(Debug, Default)]
-pub struct Sockets {
-    udp: Vec<UdpSocket>,
-    tcp: Vec<TcpListener>,
-}
+pub struct Sockets(Vec<(SocketAddr, UdpSocket, TcpListener)>);
 
 impl Sockets {
     /// Binds these addresses, also such that no interface carries yet.
@@ -57,8 +55,7 @@ impl Sockets {
             let udp = bound(*address, SockType::Datagram).map_err(failed)?;
             let tcp = bound(*address, SockType::Stream).map_err(failed)?;
             listen(&tcp, Backlog::MAXALLOWABLE).map_err(|error| failed(error.into()))?;
-            sockets.udp.push(udp.into());
-            sockets.tcp.push(tcp.into());
+            sockets.0.push((*address, udp.into(), tcp.into()));
         }
         Ok(sockets)
     }
@@ -77,57 +74,72 @@ fn bound(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
 
 /// A running server; dropping it stops it.
 pub struct DnsServer {
-    _server: Server<Handler>,
+    handler: Handler,
+    listening: BTreeMap<SocketAddr, Server<Handler>>,
 }
 
 impl DnsServer {
-    /// Answers at `addresses` over UDP and TCP from the newest records, and asks `upstreams` for all else.
-    pub async fn serve(
-        addresses: &[SocketAddr],
-        records: watch::Receiver<Arc<Records>>,
-        upstreams: Vec<SocketAddr>,
-    ) -> Result<Self, ServeError> {
-        Self::serve_on(Sockets::bind(addresses)?, records, upstreams)
+    /// Answers from the newest records, and asks `upstreams` for all else. It listens nowhere yet.
+    pub fn new(records: watch::Receiver<Arc<Records>>, upstreams: Vec<SocketAddr>) -> Self {
+        let server =
+            Self { handler: Handler { records, forwarder: Arc::default() }, listening: BTreeMap::new() };
+        server.forward_to(upstreams);
+        server
     }
 
-    /// The same on sockets that are bound already; must be called on a tokio runtime.
-    pub fn serve_on(
-        sockets: Sockets,
-        records: watch::Receiver<Arc<Records>>,
-        upstreams: Vec<SocketAddr>,
-    ) -> Result<Self, ServeError> {
-        let mut server = Server::new(Handler { records, forwarder: Forwarder::new(upstreams) });
-        for socket in sockets.udp {
-            let address = socket.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-            let socket = tokio::net::UdpSocket::from_std(socket);
-            server.register_socket(socket.map_err(|error| ServeError::Bind(address, error))?);
+    /// Asks these servers from now on.
+    pub fn forward_to(&self, upstreams: Vec<SocketAddr>) {
+        self.handler.forwarder.set_upstreams(upstreams);
+    }
+
+    /// Listens at these addresses and no others, over UDP and TCP. One that cannot be had keeps no other from it.
+    pub fn listen(&mut self, addresses: &[SocketAddr]) -> Result<(), ServeError> {
+        self.listening.retain(|address, _| addresses.contains(address));
+        let mut result = Ok(());
+        for address in addresses {
+            if !self.listening.contains_key(address) {
+                result = result.and(Sockets::bind(&[*address]).and_then(|sockets| self.listen_on(sockets)));
+            }
         }
-        for listener in sockets.tcp {
-            let address = listener.local_addr().unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-            let listener = tokio::net::TcpListener::from_std(listener);
-            let listener = listener.map_err(|error| ServeError::Bind(address, error))?;
-            server.register_listener(listener, TCP_IDLE, TCP_BUFFER);
+        result
+    }
+
+    /// Listens on sockets that are bound already, too; must be called on a tokio runtime.
+    pub fn listen_on(&mut self, sockets: Sockets) -> Result<(), ServeError> {
+        for (address, udp, tcp) in sockets.0 {
+            let failed = |error| ServeError::Bind(address, error);
+            let mut server = Server::new(self.handler.clone());
+            server.register_socket(tokio::net::UdpSocket::from_std(udp).map_err(failed)?);
+            server.register_listener(
+                tokio::net::TcpListener::from_std(tcp).map_err(failed)?,
+                TCP_IDLE,
+                TCP_BUFFER,
+            );
+            self.listening.insert(address, server);
         }
-        Ok(Self { _server: server })
+        Ok(())
     }
 }
 
+#[derive(Clone)]
 struct Handler {
     records: watch::Receiver<Arc<Records>>,
-    forwarder: Forwarder,
+    forwarder: Arc<Forwarder>,
 }
 
 /// The parts of an answer.
+#[derive(Default)]
 struct Answer {
     code: ResponseCode,
     authoritative: bool,
     answers: Vec<Record>,
     authorities: Vec<Record>,
+    additionals: Vec<Record>,
 }
 
 impl Answer {
-    const fn failure(code: ResponseCode) -> Self {
-        Self { code, authoritative: false, answers: Vec::new(), authorities: Vec::new() }
+    fn failure(code: ResponseCode) -> Self {
+        Self { code, ..Self::default() }
     }
 }
 
@@ -136,90 +148,110 @@ impl Handler {
         if request.metadata.message_type != MessageType::Query || request.metadata.op_code != OpCode::Query {
             return Answer::failure(ResponseCode::NotImp);
         }
-        let Ok(info) = request.request_info() else { return Answer::failure(ResponseCode::FormErr) };
-        let query = info.query.original();
-        let name = query.name().to_lowercase().to_string();
-        let name = name.strip_suffix('.').unwrap_or(&name);
-        let records = self.records.borrow().clone();
-        let (mut name, mut query, mut aliases) = (name.to_owned(), query.clone(), Vec::new());
-        while let Meaning::Known(Named { alias: Some(alias), .. }) = records.find(&name)
-            && let Some(target) = absolute(alias)
-            && aliases.len() < ALIASES_MAX
-        {
-            let data = RData::CNAME(CNAME(target.clone()));
-            aliases.push(Record::from_rdata(query.name().clone(), TTL_SECONDS, data));
-            if query.query_type() == RecordType::CNAME {
-                return Answer {
-                    code: ResponseCode::NoError,
-                    authoritative: true,
-                    answers: aliases,
-                    authorities: Vec::new(),
-                };
-            }
-            (name, query) = (alias.clone(), Query::query(target, query.query_type()));
+        if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
+            return Answer::failure(ResponseCode::BADVERS);
         }
-        let mut found = match records.find(&name) {
-            Meaning::Known(named) => of_cluster(&query, Some(named)),
-            Meaning::Unknown => of_cluster(&query, None),
-            Meaning::Foreign => self.forward(&name, &query).await,
+        let Ok(info) = request.request_info() else { return Answer::failure(ResponseCode::FormErr) };
+        let mut query = info.query.original().clone();
+        let is_transfer = matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR);
+        let (IpAddr::V4(client), DNSClass::IN, false) = (info.src.ip(), query.query_class(), is_transfer)
+        else {
+            return Answer::failure(ResponseCode::Refused);
+        };
+        let all = self.records.borrow().clone();
+        let records = all.seen_by(client);
+        let mut name = query.name().to_ascii();
+        name.make_ascii_lowercase();
+        name.pop();
+        let mut aliases = Vec::new();
+        let mut found = loop {
+            match records.find(&name) {
+                Meaning::Known(Named { alias: Some(alias), .. }) => {
+                    let Some(target) = absolute(alias).filter(|_| aliases.len() < ALIASES_MAX) else {
+                        return Answer::failure(ResponseCode::ServFail);
+                    };
+                    aliases.push(record(query.name(), RData::CNAME(CNAME(target.clone()))));
+                    if query.query_type() == RecordType::CNAME {
+                        break Answer { authoritative: true, ..Answer::default() };
+                    }
+                    (name, query) = (alias.clone(), Query::query(target, query.query_type()));
+                }
+                Meaning::Known(named) => break known(records, &name, &query, named, request.metadata.id),
+                Meaning::Unknown => break nothing(ResponseCode::NXDomain, &name),
+                Meaning::Foreign => match self.forwarder.ask(&name, &query).await {
+                    Some(Forwarded { code, answers, authorities }) => {
+                        break Answer { code, answers, authorities, ..Answer::default() };
+                    }
+                    None => break Answer::failure(ResponseCode::ServFail),
+                },
+            }
         };
         found.answers.splice(0..0, aliases);
         found
     }
+}
 
-    async fn forward(&self, name: &str, query: &Query) -> Answer {
-        match self.forwarder.ask(name, query).await {
-            None => Answer::failure(ResponseCode::ServFail),
-            Some(reply) => Answer {
-                code: reply.code,
-                authoritative: false,
-                answers: reply.answers.clone(),
-                authorities: reply.authorities.clone(),
-            },
+/// Clients take the first address: `turn` says which that is.
+fn known(records: &Records, name: &str, query: &Query, named: &Named, turn: u16) -> Answer {
+    let data: Vec<RData> = match query.query_type() {
+        // One kind is answer enough for ANY (RFC 8482).
+        RecordType::A | RecordType::ANY => addresses(named).collect(),
+        RecordType::SRV => {
+            let weight = (100 / named.services.len().max(1)).max(1) as u16;
+            let service = |(port, target): &(u16, String)| {
+                Some(RData::SRV(SRV::new(0, weight, *port, absolute(target)?)))
+            };
+            named.services.iter().filter_map(service).collect()
+        }
+        RecordType::TXT => named.text.iter().map(|text| RData::TXT(TXT::new(vec![(*text).into()]))).collect(),
+        RecordType::PTR => {
+            named.pointers.iter().filter_map(|name| Some(RData::PTR(PTR(absolute(name)?)))).collect()
+        }
+        RecordType::SOA if name == DOMAIN => start_of_authority().into_iter().collect(),
+        RecordType::NS if name == DOMAIN => {
+            absolute(SERVER).map(|server| RData::NS(NS(server))).into_iter().collect()
+        }
+        _ => Vec::new(),
+    };
+    if data.is_empty() {
+        return nothing(ResponseCode::NoError, name);
+    }
+    let first = if named.is_ordered { 0 } else { usize::from(turn) % data.len() };
+    let mut answers: Vec<Record> = data.into_iter().map(|data| record(query.name(), data)).collect();
+    answers.rotate_left(first);
+    let mut additionals = Vec::new();
+    if query.query_type() == RecordType::SRV {
+        for target in named.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
+            if let (Meaning::Known(named), Some(name)) = (records.find(target), absolute(target)) {
+                additionals.extend(addresses(named).map(|data| record(&name, data)));
+            }
         }
     }
+    Answer { authoritative: true, answers, additionals, ..Answer::default() }
 }
 
-fn of_cluster(query: &Query, named: Option<&Named>) -> Answer {
-    let code = if named.is_some() { ResponseCode::NoError } else { ResponseCode::NXDomain };
-    let answers = named.map(|named| matching(query, named)).unwrap_or_default();
-    let authorities =
-        if answers.is_empty() { start_of_authority().into_iter().collect() } else { Vec::new() };
-    Answer { code, authoritative: true, answers, authorities }
+fn addresses(named: &Named) -> impl Iterator<Item = RData> {
+    named.addresses.iter().map(|address| RData::A(A(*address)))
 }
 
-fn matching(query: &Query, named: &Named) -> Vec<Record> {
-    let wants = |kind| query.query_type() == kind || query.query_type() == RecordType::ANY;
-    let record = |data| Record::from_rdata(query.name().clone(), TTL_SECONDS, data);
-    let mut records = Vec::new();
-    if wants(RecordType::A) {
-        records.extend(named.addresses.iter().map(|address| record(RData::A(A(*address)))));
-    }
-    if wants(RecordType::SRV) {
-        let targets = named.services.iter().filter_map(|(port, target)| Some((*port, absolute(target)?)));
-        let weight = (100 / named.services.len().max(1)).max(1) as u16;
-        records.extend(targets.map(|(port, target)| record(RData::SRV(SRV::new(0, weight, port, target)))));
-    }
-    if wants(RecordType::TXT) {
-        records.extend(named.text.map(|text| record(RData::TXT(TXT::new(vec![text.into()])))));
-    }
-    if wants(RecordType::PTR) {
-        let names = named.pointers.iter().filter_map(|name| absolute(name));
-        records.extend(names.map(|name| record(RData::PTR(PTR(name)))));
-    }
-    records
+/// An answer without records. Its authority says for how long clients may remember that.
+fn nothing(code: ResponseCode, name: &str) -> Answer {
+    let zone = [DOMAIN, "in-addr.arpa"].into_iter().find(|zone| name.ends_with(zone)).unwrap_or(name);
+    let authority = absolute(zone).zip(start_of_authority()).map(|(zone, data)| record(&zone, data));
+    Answer { code, authoritative: true, authorities: authority.into_iter().collect(), ..Answer::default() }
+}
+
+fn record(name: &Name, data: RData) -> Record {
+    Record::from_rdata(name.clone(), TTL_SECONDS, data)
 }
 
 fn absolute(name: &str) -> Option<Name> {
-    Name::from_str(&format!("{name}.")).ok()
+    Name::from_labels(name.split('.').map(str::as_bytes)).ok()
 }
 
-/// What makes clients remember an answer without records, and for how long.
-fn start_of_authority() -> Option<Record> {
-    let (server, person) =
-        (absolute(&format!("ns.dns.{DOMAIN}"))?, absolute(&format!("hostmaster.{DOMAIN}"))?);
-    let data = SOA::new(server, person, 1, 7200, 1800, 86400, TTL_SECONDS);
-    Some(Record::from_rdata(absolute(DOMAIN)?, TTL_SECONDS, RData::SOA(data)))
+fn start_of_authority() -> Option<RData> {
+    let person = absolute(&format!("hostmaster.{DOMAIN}"))?;
+    Some(RData::SOA(SOA::new(absolute(SERVER)?, person, 1, 7200, 1800, 86400, TTL_SECONDS)))
 }
 
 #[async_trait::async_trait]
@@ -235,12 +267,15 @@ impl RequestHandler for Handler {
         metadata.authoritative = answer.authoritative;
         metadata.recursion_available = true;
         let mut edns = Edns::new();
-        edns.set_max_payload(UDP_PAYLOAD);
+        edns.set_rcode_high(answer.code.high());
         let mut builder = MessageResponseBuilder::from_message_request(request);
-        if request.edns.is_some() {
+        if let Some(asked) = &request.edns {
+            // The answer is cut to this size.
+            edns.set_max_payload(asked.max_payload().min(UDP_PAYLOAD));
             builder.edns(&edns);
         }
-        let response = builder.build(metadata, &answer.answers, &answer.authorities, &[], &[]);
+        let response =
+            builder.build(metadata, &answer.answers, &answer.authorities, &[], &answer.additionals);
         match out.send_response(response).await {
             Ok(info) => info,
             Err(error) => {

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Worker, now};
-use crate::action::{Action, Failure, Plan, Report, Subject, Transaction};
+use crate::action::{Action, Condition, Failure, Plan, Report, Subject, Transaction};
 use crate::desired::{Desired, LocalNode, NodeName};
-use crate::kernel::apply::{ApplyError, Tools};
+use crate::kernel::apply::{ApplyError, Tools, prepare};
 use crate::kernel::observe::{ObserveError, observe};
 use crate::net::Ipv4Net;
 use crate::observed::Observed;
-use crate::plan::plan;
-use crate::table::{layout, script};
+use crate::plan::{plan, rules};
+use crate::table::script;
 
 /// How many changes by others are named in the log at once.
 const MOST_TOLD: usize = 8;
@@ -77,7 +77,30 @@ impl Worker {
         let seen = seen?;
         self.indexes = seen.indexes;
         self.conditions = seen.conditions;
-        Ok(seen.observed)
+        if self.observed.is_none() {
+            // An older binary may have made them.
+            seen.observed.links.keys().for_each(prepare);
+        }
+        Ok(Observed { finds_sockets: self.finds_sockets, ..seen.observed })
+    }
+
+    /// What a pass would change or refuse, and what others have put in the way.
+    pub(super) fn check(&self, desired: &Desired) -> Vec<String> {
+        let seen = match observe(&self.route, &self.netfilter, desired) {
+            Ok(seen) => seen,
+            Err(error) => return vec![error.to_string()],
+        };
+        let plan = plan(desired, &Observed { finds_sockets: self.finds_sockets, ..seen.observed });
+        let steps = plan
+            .steps
+            .iter()
+            .flat_map(|step| step.action.differences().into_iter().map(|what| (&step.subject, what)));
+        let refused = plan.refused.iter().map(|failure| (&failure.subject, failure.reason.clone()));
+        let blocked = seen
+            .conditions
+            .into_iter()
+            .map(|(Condition::NetworkBlocked(text) | Condition::NetworkUnavailable(text))| text);
+        refused.chain(steps).map(|(subject, what)| format!("{subject}: {what}")).chain(blocked).collect()
     }
 
     /// Carries out the plan; false when the picture may be wrong afterwards.
@@ -138,7 +161,7 @@ pub(super) fn thread_ended() -> Report {
 }
 
 /// A script that uses everything our rules ever use.
-pub(super) fn probe_script() -> String {
+pub(super) fn probe_script(finds_sockets: bool) -> String {
     let nowhere = Ipv4Net::host(Ipv4Addr::LOCALHOST);
     let dns = crate::desired::DnsAddresses { local: Ipv4Addr::LOCALHOST, fallback: Ipv4Addr::LOCALHOST };
     let network = |id, cidr| crate::desired::Network {
@@ -160,7 +183,6 @@ pub(super) fn probe_script() -> String {
         dead_blocks: BTreeSet::new(),
         dns: Some(dns),
     };
-    let chains = [layout::slot(0), layout::slot(1), layout::draw(1), layout::draw(2)];
-    let put_chains = chains.into_iter().chain(layout::chains(&desired)).collect();
+    let put_chains = rules::chains(&desired, &BTreeSet::from([1, 2]), finds_sockets);
     script::render(&Transaction { fresh: true, put_chains, ..Transaction::default() })
 }

@@ -17,7 +17,7 @@ use super::rtnl::{Routing, addresses, links};
 use super::socket::Requester;
 use crate::action::Action;
 use crate::desired::{Desired, Protocol};
-use crate::net::{Ipv4Net, LOOPBACK_LABEL, LinkName};
+use crate::net::{HELD_LABEL, Ipv4Net, LOOPBACK_LABEL, LinkName};
 use crate::observed::{Flow, Route};
 use crate::table::script;
 
@@ -94,12 +94,16 @@ impl Tools<'_> {
             }
             Action::AddAddress { link, address } => {
                 self.with(link, &format!("put {address} on"), |tools, index| {
-                    present_is_fine(addresses::add(tools.route, index, *address, label(link)))
+                    present_is_fine(addresses::add(tools.route, index, *address, label(link).as_deref()))?;
+                    if !link.is_overlay() && !link.is_loopback() {
+                        crate::arp::announce(&[*address].into());
+                    }
+                    Ok(())
                 })
             }
             Action::DeleteAddress { link, address } => {
                 self.without(link, &format!("take {address} from"), |tools, index| {
-                    addresses::delete(tools.route, index, *address, label(link))
+                    addresses::delete(tools.route, index, *address, label(link).as_deref())
                 })
             }
             Action::AttachPod { link, netns, address, mtu } => {
@@ -250,8 +254,13 @@ impl Tools<'_> {
     }
 }
 
-fn label(link: &LinkName) -> Option<&'static str> {
-    (*link == LinkName::loopback()).then_some(LOOPBACK_LABEL)
+/// What says that an address is ours, where its interface does not. A label has 15 characters at most.
+fn label(link: &LinkName) -> Option<String> {
+    match link {
+        _ if link.is_loopback() => Some(LOOPBACK_LABEL.into()),
+        _ if link.is_overlay() || link.is_pod() => None,
+        _ => Some(format!("{:.12}{HELD_LABEL}", link.as_str())),
+    }
 }
 
 fn set_sysctl(path: &str, value: &str) -> Result<(), ApplyError> {
@@ -261,7 +270,7 @@ fn set_sysctl(path: &str, value: &str) -> Result<(), ApplyError> {
 
 /// No IPv6 chatter on interfaces that carry only IPv4, loose reverse path filtering where the machine has it strict (our own
 /// table checks sources), and connections to node ports at localhost, which our table keeps apart from others. Not worth a failure.
-fn prepare(link: &LinkName) {
+pub fn prepare(link: &LinkName) {
     for (path, name, value) in [
         ("ipv6/conf", "disable_ipv6", "1"),
         ("ipv4/conf", "rp_filter", "2"),

@@ -20,7 +20,7 @@ use super::{conntrack, pod};
 use crate::action::Condition;
 use crate::desired::{Desired, Protocol};
 use crate::firewall;
-use crate::net::{LINK_GROUP, LOOPBACK_LABEL, LinkName};
+use crate::net::{HELD_LABEL, LINK_GROUP, LOOPBACK_LABEL, LinkName};
 use crate::observed::{Flow, Frontend, Link, LinkKind, Observed, PodEnd, Route, Underlay};
 use crate::table::{NAME, read};
 
@@ -111,11 +111,17 @@ fn take_addresses(observed: &mut Observed, route: &Routing, links: &[LinkInfo]) 
     for found in addresses {
         let Some(link) = links.iter().find(|link| link.index == found.index) else { continue };
         let name = LinkName::foreign(link.name.clone());
-        let ours = observed.links.contains_key(&name) || found.label == LOOPBACK_LABEL;
+        let ours = observed.links.contains_key(&name)
+            || found.label == LOOPBACK_LABEL
+            || found.label.ends_with(HELD_LABEL);
         match found.address {
             IpAddr::V4(address) if ours => drop(observed.addresses.insert((name, address))),
             _ if ours => {}
-            address => drop(observed.underlays.insert(address, Underlay { link: name, mtu: link.mtu })),
+            address => drop(
+                observed
+                    .underlays
+                    .insert(address, Underlay { link: name, mtu: link.mtu, length: found.length }),
+            ),
         }
     }
     Ok(())
@@ -199,11 +205,17 @@ fn take_flows(observed: &mut Observed, netfilter: &Requester, desired: &Desired)
 pub fn frontend_of(found: &conntrack::Translated, desired: &Desired) -> Option<Frontend> {
     let (address, protocol, port) = (found.address, found.protocol, found.port);
     let at_address = Frontend::Vip { address, protocol, port };
+    // Stand-ins for DNS have no slots.
+    if port == 53 && desired.dns.is_some_and(|dns| [dns.local, dns.fallback].contains(&address)) {
+        return None;
+    }
     let mut host_ports = desired.pods.iter().flat_map(|pod| &pod.host_ports);
     if desired.service_cidr.contains(address) || host_ports.any(|found| found.frontend() == at_address) {
         return Some(at_address);
     }
     let to_pod = desired.networks.iter().any(|network| network.cidr.contains(found.endpoint.address));
-    (to_pod && desired.node_port_addresses.contains(&address))
-        .then_some(Frontend::NodePort { protocol, port })
+    if desired.node_port_addresses.contains(&address) {
+        return to_pod.then_some(Frontend::NodePort { protocol, port });
+    }
+    desired.balanced().any(|(_, balancer)| balancer.address == address).then_some(at_address)
 }

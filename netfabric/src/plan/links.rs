@@ -2,13 +2,14 @@
 //!
 //! Decides what of them there must be and which differ. Must not look at services or rules.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Draft;
 use super::pods::Pod;
 use crate::action::{Action, Subject};
-use crate::desired::{Desired, Peer};
+use crate::desired::{Desired, NodeName, Peer};
 use crate::net::{Ipv4Net, LinkName, Mac, VXLAN_OVERHEAD, VXLAN_PORT};
 use crate::observed::{Link, LinkKind, Observed, Route};
 
@@ -41,21 +42,57 @@ pub struct AcceptedPeer<'a> {
     pub underlay: Ipv4Addr,
 }
 
+/// The machine's own addresses with their subnets and interfaces.
+fn subnets(observed: &Observed) -> impl Iterator<Item = (Ipv4Net, &LinkName)> {
+    observed.underlays.iter().filter_map(|(address, underlay)| match address {
+        IpAddr::V4(address) => Some((Ipv4Net::new(*address, underlay.length).ok()?, &underlay.link)),
+        IpAddr::V6(_) => None,
+    })
+}
+
+/// Leaves out new networks that would cut this machine off a subnet of its own.
+pub fn without_clashes<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, Desired> {
+    let mut kept = Cow::Borrowed(desired);
+    for network in desired.networks.iter().skip(1) {
+        let is_new = !draft.after.links.contains_key(&LinkName::of_overlay(network.id.0));
+        let Some((subnet, link)) =
+            subnets(&draft.after).find(|(subnet, _)| is_new && subnet.overlaps(&network.cidr))
+        else {
+            continue;
+        };
+        let (name, cidr) = (&network.name, network.cidr);
+        let reason = format!(
+            "network {name} ({cidr}) overlaps {subnet} on {link}: remove it, and create it with another --subnet"
+        );
+        draft.refuse(Subject::Network(network.id), reason);
+        kept.to_mut().networks.retain(|other| other.id != network.id);
+    }
+    kept
+}
+
 /// The peers in order of their names, without those that contradict another.
 pub fn accepted_peers<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<AcceptedPeer<'a>> {
     let mut sorted: Vec<&Peer> = desired.peers.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
     let mut accepted: Vec<AcceptedPeer<'a>> = Vec::new();
+    let mut blocks: Blocks<'a> =
+        desired.networks.iter().map(|network| (network.block, &desired.node.name)).collect();
     for peer in sorted {
-        match check_peer(desired, peer, &accepted) {
-            Ok(underlay) => accepted.push(AcceptedPeer { peer, underlay }),
+        match check_peer(desired, peer, &blocks) {
+            Ok(underlay) => {
+                blocks.extend(peer.networks.iter().map(|part| (part.block, &peer.name)));
+                accepted.push(AcceptedPeer { peer, underlay });
+            }
             Err(reason) => draft.refuse(Subject::Peer(peer.name.clone()), reason),
         }
     }
     accepted
 }
 
-fn check_peer(desired: &Desired, peer: &Peer, accepted: &[AcceptedPeer<'_>]) -> Result<Ipv4Addr, String> {
+/// Blocks that do not overlap, and whose they are.
+type Blocks<'a> = BTreeMap<Ipv4Net, &'a NodeName>;
+
+fn check_peer(desired: &Desired, peer: &Peer, blocks: &Blocks<'_>) -> Result<Ipv4Addr, String> {
     let IpAddr::V4(underlay) = peer.underlay else {
         return Err(format!("underlay address {} is IPv6, which the overlay cannot use yet", peer.underlay));
     };
@@ -63,15 +100,9 @@ fn check_peer(desired: &Desired, peer: &Peer, accepted: &[AcceptedPeer<'_>]) -> 
         return Err("has this node's own name".to_owned());
     }
     for part in &peer.networks {
-        let own = desired.networks.iter().find(|network| network.block.overlaps(&part.block));
-        if let Some(own) = own {
-            return Err(format!("block {} overlaps this node's own {}", part.block, own.block));
-        }
-        let overlaps = |other: &&AcceptedPeer<'_>| {
-            other.peer.networks.iter().any(|theirs| theirs.block.overlaps(&part.block))
-        };
-        if let Some(other) = accepted.iter().find(overlaps) {
-            return Err(format!("block {} overlaps one of peer {}", part.block, other.peer.name));
+        let nearest = blocks.range(..=Ipv4Net::host(part.block.last())).next_back();
+        if let Some((block, node)) = nearest.filter(|(block, _)| block.overlaps(&part.block)) {
+            return Err(format!("block {} overlaps {block} of {node}", part.block));
         }
     }
     Ok(underlay)
@@ -96,7 +127,27 @@ impl Wanted {
         if let Some(dns) = desired.dns {
             wanted.addresses.insert((LinkName::loopback(), dns.local), Subject::Node);
         }
+        wanted.add_held(desired, observed, draft);
         wanted
+    }
+
+    /// Each on the interface of its subnet, else on the one that leads to the other members.
+    fn add_held(&mut self, desired: &Desired, observed: &Observed, draft: &mut Draft) {
+        for (service, balancer) in desired.balanced().filter(|(_, balancer)| balancer.held) {
+            let (subject, address) = (Subject::Service(service.id.clone()), balancer.address);
+            let nearest = subnets(observed)
+                .filter(|(subnet, _)| subnet.contains(address))
+                .max_by_key(|(subnet, _)| subnet.length());
+            let usual = observed.underlays.get(&desired.node.underlay).map(|underlay| &underlay.link);
+            if observed.underlays.contains_key(&address.into()) {
+                draft.refuse(
+                    subject,
+                    format!("{address} is this machine's own: take it out of its address pool"),
+                );
+            } else if let Some(link) = nearest.map(|(_, link)| link).or(usual) {
+                self.addresses.insert((link.clone(), address), subject);
+            }
+        }
     }
 
     fn add_networks(&mut self, desired: &Desired, draft: &mut Draft) {

@@ -44,8 +44,10 @@ fn check<'a>(
     links: &BTreeSet<LinkName>,
     draft: &Draft,
 ) -> Result<Pod<'a>, String> {
-    let network = desired.networks.iter().find(|network| network.id == pod.network);
-    let network = network.ok_or_else(|| format!("this node has no part of network {} yet", pod.network.0))?;
+    let network = desired.networks.iter().find(|network| network.cidr.contains(pod.address));
+    let network = network.ok_or_else(|| {
+        format!("the network of {} is not on this node: 'skein net check' says why", pod.address)
+    })?;
     if let Some(other) = addresses.get(&pod.address) {
         return Err(format!("address {} is already that of pod {}", pod.address, other.uid));
     }

@@ -8,10 +8,11 @@ use std::net::IpAddr;
 
 use super::links::AcceptedPeer;
 use super::pods::Pod;
-use super::services::{Frontends, assign};
+use super::services::{Frontends, assign, of_service};
 use crate::action::Transaction;
 use crate::desired::{Desired, Endpoint};
-use crate::observed::{Frontend, Table};
+use crate::observed::{Frontend, Observed, Table};
+use crate::table::layout::chosen;
 use crate::table::{Chain, Element, VERSION, layout};
 
 /// The table as it must be.
@@ -34,7 +35,7 @@ impl Wanted {
         peers: &[AcceptedPeer<'_>],
         pods: &[Pod<'_>],
         frontends: &Frontends,
-        observed: Option<&Table>,
+        observed: &Observed,
     ) -> Self {
         let mut elements = BTreeSet::new();
         elements.extend(peers.iter().map(|peer| Element::Peer(peer.underlay)));
@@ -47,13 +48,26 @@ impl Wanted {
             elements.insert(Element::Hairpin(pod.pod.address, pod.network.overlay));
         }
         let mut counts = BTreeSet::new();
-        let current = current_slots(observed);
+        let current = current_slots(observed.table.as_ref());
         for (frontend, endpoints) in frontends {
             let slots = assign(current.get(frontend), endpoints);
             counts.insert(slots.len() as u16);
             elements.extend(of_frontend(*frontend, &slots));
         }
-        Self { chains: chains(desired, &counts), elements }
+        elements.extend(desired.balanced().map(|(_, balancer)| Element::Balanced(balancer.address)));
+        elements.extend(homes(desired));
+        let mut chains = chains(desired, &counts, observed.finds_sockets);
+        for service in desired.served() {
+            let Some(seconds) = service.traffic.affinity_seconds else { continue };
+            for (frontend, _) in of_service(service) {
+                if let Some(endpoints) = frontends.get(&frontend)
+                    && elements.insert(Element::Sticky(frontend))
+                {
+                    chains.push(chosen::sticky(frontend, service.vip, endpoints, seconds));
+                }
+            }
+        }
+        Self { chains, elements }
     }
 
     /// The two transactions; both empty when the table is right.
@@ -86,11 +100,20 @@ impl Wanted {
     }
 }
 
-fn chains(desired: &Desired, counts: &BTreeSet<u16>) -> Vec<Chain> {
+/// Whose the addresses of services are. Most are the first network's, and need no entry.
+fn homes(desired: &Desired) -> Vec<Element> {
+    let [first, _, ..] = desired.networks.as_slice() else { return Vec::new() };
+    let dns = desired.dns.into_iter().flat_map(|dns| [(dns.local, None), (dns.fallback, None)]);
+    let all = desired.served().map(|service| (service.vip, service.traffic.network)).chain(dns);
+    all.filter(|(_, home)| *home != Some(first.id)).map(|(vip, home)| Element::Home(vip, home)).collect()
+}
+
+pub fn chains(desired: &Desired, counts: &BTreeSet<u16>, finds_sockets: bool) -> Vec<Chain> {
     let most = counts.last().copied().unwrap_or(0);
     let slots = (0..most).map(layout::slot);
     let draws = counts.iter().filter(|count| **count > 0).map(|count| layout::draw(*count));
-    slots.chain(draws).chain(layout::chains(desired)).collect()
+    let chosen = [chosen::stand_in(desired), chosen::ranges(desired)];
+    slots.chain(draws).chain(chosen).chain(layout::chains(desired, finds_sockets)).collect()
 }
 
 fn is_there(chain: &Chain, table: &Table) -> bool {

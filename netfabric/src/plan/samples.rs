@@ -13,7 +13,6 @@ use crate::observed::{Observed, Underlay};
 pub fn pod(last: u8) -> LocalPod {
     LocalPod {
         uid: PodUid(format!("pod-{last}")),
-        network: NetworkId(0),
         address: Ipv4Addr::new(10, 42, 1, last),
         netns: PathBuf::from(format!("/proc/{last}/ns/net")),
         host_ports: Vec::new(),
@@ -40,9 +39,15 @@ pub fn service(name: &str, last: u8, endpoints: &[u8]) -> Service {
         protocol: Protocol::Tcp,
         port: 80,
         node_port: Some(30000 + u16::from(last)),
+        local: Vec::new(),
         endpoints,
     };
-    Service { id: ServiceId::from(name), vip: Ipv4Addr::new(10, 43, 1, last), ports: vec![port] }
+    Service {
+        id: ServiceId::from(name),
+        vip: Ipv4Addr::new(10, 43, 1, last),
+        ports: vec![port],
+        traffic: Default::default(),
+    }
 }
 
 pub fn desired() -> Desired {
@@ -71,7 +76,7 @@ pub fn desired() -> Desired {
 
 /// A machine on which nothing of ours is yet.
 pub fn empty_machine() -> Observed {
-    let underlay = Underlay { link: crate::net::LinkName::foreign("eth0"), mtu: 1500 };
+    let underlay = Underlay { link: crate::net::LinkName::foreign("eth0"), mtu: 1500, length: 24 };
     let mut observed = Observed::default();
     observed.underlays.insert(IpAddr::from([192, 168, 0, 1]), underlay);
     observed.sysctls.insert("net/ipv4/ip_forward".to_owned(), "0".to_owned());

@@ -10,10 +10,9 @@ use super::pods::Pod;
 use crate::action::{Action, Subject};
 use crate::desired::{Desired, Endpoint, Protocol, Service};
 use crate::observed::{Flow, Frontend, Observed};
+use crate::table::layout::chosen;
 use crate::table::{Element, MAX_SLOTS};
 
-/// How many other members' DNS servers stand behind the fallback address.
-const DNS_STAND_INS: usize = 2;
 /// Where every member is the cluster's registry.
 const REGISTRY_PORT: u16 = 5000;
 
@@ -25,11 +24,11 @@ pub type Frontends = BTreeMap<Frontend, BTreeSet<Endpoint>>;
 pub fn frontends(desired: &Desired, pods: &[Pod<'_>], observed: &Observed, draft: &mut Draft) -> Frontends {
     let mut frontends = Frontends::new();
     let mut owners: BTreeMap<Frontend, &str> = BTreeMap::new();
-    for (frontend, endpoints) in stand_ins(desired) {
+    if let Some((frontend, endpoints)) = other_registry(desired) {
         owners.insert(frontend, "the cluster itself");
         frontends.insert(frontend, endpoints);
     }
-    let mut sorted: Vec<&Service> = desired.services.iter().collect();
+    let mut sorted: Vec<&Service> = desired.served().collect();
     sorted.sort_by(|a, b| a.id.cmp(&b.id));
     let of_services = sorted.into_iter().flat_map(|service| {
         let subject = Subject::Service(service.id.clone());
@@ -75,42 +74,30 @@ fn holds(observed: &Observed, frontend: Frontend, endpoints: &BTreeSet<Endpoint>
     slots.all(|element| table.elements.contains(&element))
 }
 
-fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
-    service.ports.iter().flat_map(|entry| {
-        let endpoints: BTreeSet<Endpoint> = entry.endpoints.iter().copied().collect();
+pub fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
+    let traffic = &service.traffic;
+    service.ports.iter().flat_map(move |entry| {
         let protocol = entry.protocol;
-        let vip = Frontend::Vip { address: service.vip, protocol, port: entry.port };
-        let node_port = entry.node_port.map(|port| Frontend::NodePort { protocol, port });
-        std::iter::once(vip).chain(node_port).map(move |frontend| (frontend, endpoints.clone()))
+        let at = |address| Frontend::Vip { address, protocol, port: entry.port };
+        let node_port =
+            entry.node_port.map(|port| (Frontend::NodePort { protocol, port }, traffic.external_local));
+        // Where it is not held, its clients are this node's own.
+        let balancer =
+            traffic.balancer.as_ref().map(|one| (at(one.address), traffic.external_local && one.held));
+        let all =
+            [Some((at(service.vip), traffic.internal_local)), node_port, balancer].into_iter().flatten();
+        all.map(|(frontend, local)| {
+            (frontend, if local { &entry.local } else { &entry.endpoints }.iter().copied().collect())
+        })
     })
 }
 
-/// What other members do while this one's agent is away, DNS and the registry: the members after this one in a ring of names, so that the load of a restart is spread.
-fn stand_ins(desired: &Desired) -> Vec<(Frontend, BTreeSet<Endpoint>)> {
-    let Some(dns) = desired.dns else { return Vec::new() };
-    let Some(network) = desired.networks.first() else { return Vec::new() };
-    let mut ring: Vec<_> = desired
-        .peers
-        .iter()
-        .filter(|peer| peer.serves_dns)
-        .filter_map(|peer| {
-            Some((&peer.name, peer.networks.iter().find(|part| part.id == network.id)?.overlay))
-        })
-        .collect();
-    ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
-    let mut chosen: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(DNS_STAND_INS).collect();
-    if chosen.is_empty() {
-        chosen.push(network.overlay);
-    }
-    // One alone: a push goes on where it began.
-    let registry = BTreeSet::from([Endpoint { address: chosen[0], port: REGISTRY_PORT }]);
-    let endpoints: BTreeSet<_> = chosen.into_iter().map(|address| Endpoint { address, port: 53 }).collect();
-    let vip = |protocol, port| Frontend::Vip { address: dns.fallback, protocol, port };
-    vec![
-        (vip(Protocol::Udp, 53), endpoints.clone()),
-        (vip(Protocol::Tcp, 53), endpoints),
-        (vip(Protocol::Tcp, REGISTRY_PORT), registry),
-    ]
+/// The registry while this node's agent is away. One alone: a push goes on where it began.
+fn other_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoint>)> {
+    let frontend =
+        Frontend::Vip { address: desired.dns?.fallback, protocol: Protocol::Tcp, port: REGISTRY_PORT };
+    let address = *chosen::stand_ins(desired, desired.networks.first()?).first()?;
+    Some((frontend, BTreeSet::from([Endpoint { address, port: REGISTRY_PORT }])))
 }
 
 /// Fills slots: whoever has one below the new count keeps it, the others take the holes.

@@ -169,21 +169,18 @@ fn fallback_dns_leads_to_the_next_members_that_serve() {
     let mut state = desired();
     state.peers.push(peer("d", 4));
     state.peers[0].serves_dns = false;
-    let mut observed = empty_machine();
-    settle(&state, &mut observed);
-    let frontend =
-        Frontend::Vip { address: [10, 43, 0, 11].into(), protocol: crate::desired::Protocol::Udp, port: 53 };
-    let behind: Vec<Ipv4Addr> = observed
-        .table
-        .unwrap()
-        .elements
-        .iter()
-        .filter_map(|element| match element {
-            Element::Slot(front, _, endpoint) if *front == frontend => Some(endpoint.address),
-            _ => None,
-        })
-        .collect();
+    let behind = crate::table::layout::chosen::stand_ins(&state, &state.networks[0]);
     assert_eq!(behind, [Ipv4Addr::new(10, 42, 3, 0), Ipv4Addr::new(10, 42, 4, 0)]);
+}
+
+#[test]
+fn a_new_network_that_overlaps_a_subnet_of_the_machine_is_left_out() {
+    let (mut state, mut observed) = (desired(), empty_machine());
+    settle(&state, &mut observed);
+    let (id, cidr) = (crate::NetworkId(7), "192.168.0.0/16".parse().unwrap());
+    state.networks.push(crate::Network { id, cidr, ..state.networks[0].clone() });
+    assert_settled(&state, &observed);
+    assert!(plan(&state, &observed).refused[0].reason.contains("overlaps 192.168.0.0/24 on eth0"));
 }
 
 fn host_port(port: u16) -> HostPort {
@@ -208,6 +205,11 @@ prop_compose! {
             .into_iter()
             .map(|(last, ends)| service(&format!("s{last}"), last, &ends.into_iter().collect::<Vec<_>>()))
             .collect();
+        for service in state.services.iter_mut().step_by(2) {
+            let address = [192, 168, 0, 100 + service.vip.octets()[3]].into();
+            service.traffic.balancer = Some(crate::Balancer { address, held: dns, sources: None });
+            service.traffic.affinity_seconds = Some(60);
+        }
         state.dead_blocks = dead.into_iter().map(|n| format!("10.42.{n}.0/24").parse().unwrap()).collect();
         state.dns = state.dns.filter(|_| dns);
         state
@@ -284,7 +286,8 @@ proptest! {
         settle(&before, &mut observed);
         for step in plan(&after, &observed).steps {
             let text = format!("{:?}", step.action);
-            prop_assert!(!text.contains("eth0"), "{text}");
+            let is_held = text.contains("Address { link: eth0, address: 192.168.0.10");
+            prop_assert!(is_held || !text.contains("eth0"), "{text}");
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The chains of our table: what every packet of the node passes.
 //!
 //! Decides the rules, as a function of the networks, the service range and the DNS address; everything that changes
-//! often is in sets and maps instead. Must not depend on pods, peers or services.
+//! often is in sets and maps, or in the chains of `chosen`. Must not depend on pods, peers or services.
+
+pub mod chosen;
 
 use std::net::Ipv4Addr;
 
-use super::{Chain, SLOT_MASK, SLOT_SHIFT, draw_chain, slot_chain};
+use super::{Chain, SLOT_MASK, SLOT_SHIFT, draw_chain, home_chain, slot_chain};
 use crate::desired::{Desired, Network};
 use crate::net::{Ipv4Net, LinkName, VXLAN_PORT};
 
@@ -24,6 +26,11 @@ pub const SETS: &[&str] = &[
     "map port_draw { type inet_proto . inet_service : verdict; }",
     "map port_slots { type inet_proto . inet_service . mark : ipv4_addr . inet_service; }",
     "set port_empty { type inet_proto . inet_service; }",
+    "map vip_sticky { type ipv4_addr . inet_proto . inet_service : verdict; }",
+    "map port_sticky { type inet_proto . inet_service : verdict; }",
+    "set clients { type ipv4_addr . mark; flags dynamic, timeout; size 65535; }",
+    "map homes { type ipv4_addr : verdict; }",
+    "set balanced { type ipv4_addr; }",
     "counter strangers { }",
     "counter spoofed { }",
     "counter crossed { }",
@@ -32,15 +39,22 @@ pub const SETS: &[&str] = &[
 ];
 
 /// All chains that do not depend on numbers of endpoints. Chains come after those that they jump to.
-pub fn chains(desired: &Desired) -> Vec<Chain> {
+pub fn chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
     let local_dns = desired.dns.map(|dns| dns.local);
-    vec![
+    // Matches where a socket listens.
+    let heard = if finds_sockets { "socket transparent 0 " } else { "" };
+    let fixed = [
         plain("refuse", refuse()),
         plain("unserved", unserved()),
-        plain("services", services()),
-        base("guard", "type filter hook prerouting priority raw; policy accept;", guard(desired, local_dns)),
-        base("guard_out", "type filter hook output priority raw; policy accept;", untracked(local_dns)),
-        base("translate", "type nat hook prerouting priority dstnat; policy accept;", jump_services()),
+        plain("unheard", vec![format!("{heard}return"), "drop".into()]),
+        plain("services", services(desired)),
+        base(
+            "guard",
+            "type filter hook prerouting priority raw; policy accept;",
+            [guard(desired), untracked(local_dns, heard)].concat(),
+        ),
+        base("guard_out", "type filter hook output priority raw; policy accept;", untracked(local_dns, "")),
+        base("translate", "type nat hook prerouting priority dstnat; policy accept;", translate(desired)),
         base("translate_out", "type nat hook output priority -100; policy accept;", jump_services()),
         base("settle", "type filter hook prerouting priority dstnat + 1; policy accept;", settle()),
         base("settle_out", "type filter hook output priority -99; policy accept;", settle()),
@@ -48,7 +62,45 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
         base("pass", "type filter hook forward priority filter; policy accept;", pass(desired)),
         base("leave", "type filter hook output priority filter; policy accept;", leave(desired, local_dns)),
         base("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
-    ]
+    ];
+    desired.networks.iter().map(from_overlay).chain(apart(&desired.networks)).chain(fixed).collect()
+}
+
+/// An anonymous set or map.
+fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+    format!("{{ {} }}", items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", "))
+}
+
+fn cidrs(networks: &[Network]) -> String {
+    listed(networks.iter().map(|network| network.cidr))
+}
+
+/// What keeps networks from each other, where there are several. A packet meets the same few rules however many there are.
+fn apart(networks: &[Network]) -> Vec<Chain> {
+    let [first, _, ..] = networks else { return Vec::new() };
+    let all = cidrs(networks);
+    let mut chains = vec![
+        // Published ports are for everybody, and a service's address is translated for its own network only.
+        plain(
+            "crossing",
+            vec!["ct status dnat return".into(), format!("ip daddr {all} counter name crossed drop")],
+        ),
+        // Accepted untranslated, it is refused like an address that nobody has.
+        plain("guest", vec![format!("ip saddr {all} counter name crossed accept")]),
+        plain("admit", vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(first.id)))]),
+        plain(&home_chain(None), Vec::new()),
+    ];
+    for Network { id, cidr, .. } in networks {
+        chains.push(plain(&format!("apart_{}", id.0), vec![format!("ip daddr != {cidr} goto crossing")]));
+        chains.push(plain(&home_chain(Some(*id)), vec![format!("ip saddr != {cidr} goto guest")]));
+    }
+    chains
+}
+
+/// The node's own connections do not pass here: it reaches the services of all networks.
+fn translate(desired: &Desired) -> Vec<String> {
+    let admit = (desired.networks.len() > 1).then(|| format!("ip daddr {} jump admit", desired.service_cidr));
+    admit.into_iter().chain(jump_services()).collect()
 }
 
 /// The chain that draws one of `count` slots.
@@ -91,17 +143,24 @@ fn unserved() -> Vec<String> {
 }
 
 /// Only the first packet of a connection comes here; the kernel translates the others alike.
-fn services() -> Vec<String> {
-    vec![
+fn services(desired: &Desired) -> Vec<String> {
+    let dns = desired
+        .dns
+        .map(|dns| format!("ip daddr {} th dport 53 jump stand_in", listed([dns.local, dns.fallback])));
+    let rules = [
+        "ip daddr @balanced jump ranges".to_owned(),
+        "ip daddr . meta l4proto . th dport vmap @vip_sticky".to_owned(),
         "ip daddr . meta l4proto . th dport vmap @vip_draw".to_owned(),
         format!(
             "dnat ip to ip daddr . meta l4proto . th dport . (meta mark & {SLOT_MASK:#010x}) map @vip_slots"
         ),
+        "ip daddr @node_addresses meta l4proto . th dport vmap @port_sticky".to_owned(),
         "ip daddr @node_addresses meta l4proto . th dport vmap @port_draw".to_owned(),
         format!(
             "ip daddr @node_addresses dnat ip to meta l4proto . th dport . (meta mark & {SLOT_MASK:#010x}) map @port_slots"
         ),
-    ]
+    ];
+    dns.into_iter().chain(rules).collect()
 }
 
 fn jump_services() -> Vec<String> {
@@ -114,32 +173,39 @@ fn settle() -> Vec<String> {
 }
 
 /// Sources that cannot be, before connection tracking sees them.
-fn guard(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
+fn guard(desired: &Desired) -> Vec<String> {
     let mut rules = vec![
         r#"iifname "skp*" meta nfproto ipv6 drop"#.to_owned(),
         r#"iifname "skp*" iifname . ip saddr != @pod_sources counter name spoofed drop"#.to_owned(),
         // What listens at localhost is not for pods, though their interfaces carry answers to it.
         r#"iifname "skp*" ip daddr 127.0.0.0/8 counter name spoofed drop"#.to_owned(),
     ];
-    for network in &desired.networks {
-        let link = LinkName::of_overlay(network.id.0);
-        rules.push(format!(r#"iifname "{link}" ip saddr != {} counter name spoofed drop"#, network.cidr));
-        rules.push(format!(r#"iifname "{link}" ip saddr {} counter name spoofed drop"#, network.block));
-        rules.push(format!(r#"iifname "{link}" ip daddr 127.0.0.0/8 counter name spoofed drop"#));
+    if !desired.networks.is_empty() {
+        let arm = |network: &Network| format!(r#""{0}" : jump from_{0}"#, LinkName::of_overlay(network.id.0));
+        rules.push(format!("iifname vmap {}", listed(desired.networks.iter().map(arm))));
         rules.push(format!(
-            r#"iifname != "{link}" iifname != "skp*" iifname != "lo" ip saddr {} counter name spoofed drop"#,
-            network.cidr
+            r#"iifname != "skx*" iifname != "skp*" iifname != "lo" ip saddr {} counter name spoofed drop"#,
+            cidrs(&desired.networks)
         ));
     }
-    rules.extend(untracked(local_dns));
     rules
 }
 
-/// Lookups at the local DNS address cost no tracked connection.
-fn untracked(local_dns: Option<Ipv4Addr>) -> Vec<String> {
+fn from_overlay(network: &Network) -> Chain {
+    let wrong = [
+        format!("saddr != {}", network.cidr),
+        format!("saddr {}", network.block),
+        "daddr 127.0.0.0/8".into(),
+    ];
+    let rules = wrong.map(|what| format!("ip {what} counter name spoofed drop"));
+    plain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
+}
+
+/// Lookups at the local DNS address cost no tracked connection. Those that nobody would hear are tracked, and so go to a stand-in.
+fn untracked(local_dns: Option<Ipv4Addr>, heard: &str) -> Vec<String> {
     let Some(address) = local_dns else { return Vec::new() };
     vec![
-        format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 notrack"),
+        format!("ip daddr {address} meta l4proto {{ tcp, udp }} th dport 53 {heard}notrack"),
         format!("ip saddr {address} meta l4proto {{ tcp, udp }} th sport 53 notrack"),
     ]
 }
@@ -151,6 +217,12 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     ];
     rules.extend(between_networks(&desired.networks));
     rules.push(to_services(desired.service_cidr, local_dns));
+    if local_dns.is_some() && !desired.networks.is_empty() {
+        // A resolver that hears nothing asks again; one that is refused gives up.
+        rules.push(format!("udp dport 53 ip daddr {} jump unheard", cidrs(&desired.networks)));
+    }
+    // The machine's own programs do not answer at a service's address.
+    rules.push("ip daddr @balanced meta l4proto { tcp, udp } ct state new goto refuse".to_owned());
     rules.push(
         "ip daddr @node_addresses meta l4proto . th dport @port_empty counter name no_endpoints goto refuse"
             .to_owned(),
@@ -178,45 +250,32 @@ fn to_services(cidr: Ipv4Net, local_dns: Option<Ipv4Addr>) -> String {
     }
 }
 
-fn between_networks(networks: &[Network]) -> Vec<String> {
-    let others = |of: &Network| -> Vec<String> {
-        networks
-            .iter()
-            .filter(|network| network.id != of.id)
-            .map(|network| network.cidr.to_string())
-            .collect()
-    };
-    networks
-        .iter()
-        .map(|network| (network, others(network)))
-        .filter(|(_, others)| !others.is_empty())
-        .map(|(network, others)| {
-            let others = others.join(", ");
-            format!("ip saddr {} ip daddr {{ {others} }} counter name crossed drop", network.cidr)
-        })
-        .collect()
+fn between_networks(networks: &[Network]) -> Option<String> {
+    let arms = networks.iter().map(|network| format!("{} : jump apart_{}", network.cidr, network.id.0));
+    (networks.len() > 1).then(|| format!("ip saddr vmap {}", listed(arms)))
 }
 
 /// Sources of first packets: a pod that reaches itself, the node into the overlay, pods to the outside.
 fn source(desired: &Desired) -> Vec<String> {
     let mut rules = vec!["snat ip to ip saddr . ip daddr map @hairpin".to_owned()];
-    let cidrs: Vec<String> = desired.networks.iter().map(|network| network.cidr.to_string()).collect();
-    let cidrs = cidrs.join(", ");
+    if desired.networks.is_empty() {
+        return rules;
+    }
+    let cidrs = cidrs(&desired.networks);
     // Who asked this node is answered by it, also where another machine serves. (Ports of any protocol at once cannot be read back.)
-    for protocol in ["tcp", "udp"].iter().filter(|_| !cidrs.is_empty()) {
+    for protocol in ["tcp", "udp"] {
         rules.push(format!(
-            "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst {NODE_PORTS} ip saddr != @node_addresses ip daddr != {{ {cidrs} }} masquerade"
+            "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst {NODE_PORTS} ip saddr != @node_addresses ip daddr != {cidrs} masquerade"
         ));
     }
-    for network in &desired.networks {
-        let link = LinkName::of_overlay(network.id.0);
-        rules
-            .push(format!(r#"oifname "{link}" ip saddr != {} snat ip to {}"#, network.cidr, network.overlay));
-        rules.push(format!(r#"oifname "skp*" ip saddr 127.0.0.0/8 snat ip to {}"#, network.overlay));
-        rules.push(format!(
-            r#"ip saddr {} ip daddr != {{ {cidrs} }} oifname != "skp*" oifname != "skx*" oifname != "lo" masquerade"#,
-            network.cidr
-        ));
+    rules.push(format!("ct status dnat ct original ip daddr @balanced ip daddr != {cidrs} masquerade"));
+    for Network { id, cidr, overlay, .. } in &desired.networks {
+        let link = LinkName::of_overlay(id.0);
+        rules.push(format!(r#"oifname "{link}" ip saddr != {cidr} snat ip to {overlay}"#));
+        rules.push(format!(r#"oifname "skp*" ip saddr 127.0.0.0/8 ip daddr {cidr} snat ip to {overlay}"#));
     }
+    rules.push(format!(
+        r#"ip saddr {cidrs} ip daddr != {cidrs} oifname != "skp*" oifname != "skx*" oifname != "lo" masquerade"#
+    ));
     rules
 }

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use serde_json::Value;
 
 use super::{Element, NAME, RuleId, SLOT_MASK, SLOT_SHIFT, VERSION_PREFIX};
-use crate::desired::{Endpoint, Protocol};
+use crate::desired::{Endpoint, NetworkId, Protocol};
 use crate::net::LinkName;
 use crate::observed::{Frontend, Table};
 
@@ -65,7 +65,10 @@ fn read_rule(table: &mut Table, body: &Value) {
 
 fn read_elements(table: &mut Table, body: &Value) {
     let set = text(body, "name").unwrap_or_default();
-    let Some(elements) = body.get("elem").and_then(Value::as_array) else { return };
+    // Packets fill `clients`, not plans.
+    let Some(elements) = body.get("elem").and_then(Value::as_array).filter(|_| set != "clients") else {
+        return;
+    };
     for element in elements {
         match read_element(set, element) {
             Some(element) => drop(table.elements.insert(element)),
@@ -90,6 +93,12 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
         "hairpin" => Element::Hairpin(address(parts.first()?)?, address(value?)?),
         "vip_draw" | "port_draw" => Element::Draw(frontend(&parts)?, drawn(value?)?),
         "vip_empty" | "port_empty" => Element::Empty(frontend(&parts)?),
+        "vip_sticky" | "port_sticky" => Element::Sticky(frontend(&parts)?),
+        "balanced" => Element::Balanced(address(parts.first()?)?),
+        "homes" => {
+            let home = value?["goto"]["target"].as_str()?.strip_prefix("home_")?;
+            Element::Home(address(parts.first()?)?, home.parse().ok().map(NetworkId))
+        }
         "vip_slots" | "port_slots" => {
             let (mark, front) = parts.split_last()?;
             Element::Slot(frontend(front)?, slot(mark)?, endpoint(value?)?)

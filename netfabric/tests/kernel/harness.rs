@@ -291,10 +291,16 @@ impl World {
             protocol,
             port: 80,
             node_port: Some(30080),
+            local: Vec::new(),
             endpoints: endpoints.clone(),
         };
         let ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];
-        self.services.push(Service { id: "default/web".into(), vip: VIP, ports });
+        self.services.push(Service {
+            id: "default/web".into(),
+            vip: VIP,
+            ports,
+            traffic: Default::default(),
+        });
     }
 }
 
@@ -311,7 +317,6 @@ fn peer(node: &Node) -> Peer {
 fn local_pod(pod: &Pod) -> LocalPod {
     LocalPod {
         uid: pod.uid.as_str().into(),
-        network: NetworkId(0),
         address: pod.address,
         netns: pod.netns.path(),
         host_ports: pod.host_ports.clone(),

@@ -75,7 +75,6 @@ async fn networks_do_not_reach_each_other() {
     for (netns, last) in others.iter().zip(10u8..) {
         desired.pods.push(LocalPod {
             uid: format!("other-{last}").as_str().into(),
-            network: NetworkId(1),
             address: [10, 50, 1, last].into(),
             netns: netns.path(),
             host_ports: Vec::new(),

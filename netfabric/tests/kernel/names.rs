@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use netfabric::Protocol;
-use netfabric::dns::{DnsServer, NamedPod, NamedPort, NamedService, Records, ServiceAddresses, Sockets};
+use netfabric::dns::{
+    DnsServer, NamedEndpoint, NamedPod, NamedPort, NamedService, Records, ServiceAddresses, Sockets,
+};
 use tokio::sync::watch;
 
 use crate::harness::{Netns, OUTSIDE, VIP, World};
@@ -18,14 +20,20 @@ fn records(count: u8) -> Arc<Records> {
         name,
         namespace: "default".to_owned(),
         addresses: ServiceAddresses::Vip(vip),
+        endpoints: Vec::new(),
         ports: vec![NamedPort { name: Some("http".to_owned()), protocol: Protocol::Tcp, port: 80 }],
     };
     let mut services = vec![service("web".to_owned(), VIP)];
     services.extend((0..count).map(|n| service(format!("s{n}"), Ipv4Addr::new(10, 43, 2, n))));
     let addresses = ServiceAddresses::Alias("web.default.svc.cluster.local".to_owned());
     services.push(NamedService { addresses, ..service("other".to_owned(), VIP) });
-    let pod = NamedPod { namespace: "default".to_owned(), address: [10, 42, 1, 10].into() };
-    Arc::new(Records::build(&services, &[pod]))
+    let pod =
+        NamedPod { namespace: "default".to_owned(), address: [10, 42, 1, 10].into(), names: Vec::new() };
+    let endpoint =
+        |last| NamedEndpoint { address: [10, 42, 9, last].into(), hostname: None, ports: Vec::new() };
+    let (addresses, endpoints) = (ServiceAddresses::Endpoints, (1..=50).map(endpoint).collect());
+    services.push(NamedService { addresses, endpoints, ..service("many".to_owned(), VIP) });
+    Arc::new(Records::build("default", &services, &[pod]))
 }
 
 /// A server in a namespace, on these addresses, and the way to change its records.
@@ -36,7 +44,9 @@ fn serve(
 ) -> (DnsServer, watch::Sender<Arc<Records>>) {
     let sockets = netns.run(move || Sockets::bind(&addresses).unwrap());
     let (sender, receiver) = watch::channel(records(0));
-    (DnsServer::serve_on(sockets, receiver, upstream).unwrap(), sender)
+    let mut server = DnsServer::new(receiver, upstream);
+    server.listen_on(sockets).unwrap();
+    (server, sender)
 }
 
 async fn dig(netns: &Netns, what: &str) -> String {
@@ -108,7 +118,7 @@ async fn other_names_are_asked_outside_and_remembered() {
     let (server, _outside_sender) = serve(&world.outside, vec![outside], Vec::new());
     let dead: SocketAddr = "192.168.77.254:5353".parse().unwrap();
     let sockets = world.nodes[0].netns.run(|| Sockets::bind(&["10.42.1.0:53".parse().unwrap()]).unwrap());
-    let (_sender, receiver) = watch::channel(Arc::new(Records::build(&[], &[])));
+    let (_sender, receiver) = watch::channel(Arc::new(Records::default()));
     // The forwarder's own sockets are made where the runtime runs; ask from there.
     let node = world.nodes[0].netns.clone();
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
@@ -117,7 +127,8 @@ async fn other_names_are_asked_outside_and_remembered() {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let _inside = runtime.enter();
-        let _server = DnsServer::serve_on(sockets, receiver, vec![dead, outside]).unwrap();
+        let mut server = DnsServer::new(receiver, vec![dead, outside]);
+        server.listen_on(sockets).unwrap();
         ready.send(()).unwrap();
         let _ = stopped.recv();
     });
@@ -144,15 +155,32 @@ async fn while_the_own_server_is_away_others_answer() {
     let tracked = world.nodes[0].netns.sh("conntrack -L -p udp 2>/dev/null");
     assert!(!tracked.contains("dst=10.43.0.10"), "the local address costs no tracked connection: {tracked}");
     drop(servers.remove(0));
-    let started = Instant::now();
-    let (netns, question) = (pod.clone(), ask(LOCAL));
-    let away =
-        tokio::task::spawn_blocking(move || netns.try_sh(&format!("dig +tries=1 +time=3 {question}"))).await;
-    assert!(!away.unwrap().status.success());
-    assert!(
-        started.elapsed() < Duration::from_secs(1),
-        "a closed port answers at once: {:?}",
-        started.elapsed()
-    );
+    tokio::task::yield_now().await;
+    for how in ["+notcp", "+tcp"] {
+        assert_eq!(dig(pod, &format!("{how} {}", ask(LOCAL))).await.trim(), "10.43.1.1");
+    }
     assert_eq!(dig(pod, &ask(FALLBACK)).await.trim(), "10.43.1.1");
+}
+
+#[tokio::test]
+async fn where_no_server_is_left_a_question_is_not_refused_so_that_it_is_asked_again() {
+    let world = World::running(1, 1).await;
+    let error = world.nodes[0].pods[0].netns.udp(&format!("{LOCAL}:53")).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
+async fn answers_fit_what_the_client_takes_and_come_whole_by_tcp() {
+    let world = World::running(1, 1).await;
+    let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+    for (how, expected) in [
+        ("+ignore +noedns many.default.svc", " tc "),
+        ("+ignore +bufsize=600 many.default.svc", " tc "),
+        ("+ignore many.default.svc", "ANSWER: 50"),
+        ("SRV many.default.svc", "ANSWER: 50, AUTHORITY: 0, ADDITIONAL: 51"),
+        ("+edns=1 +noednsnegotiation web.default.svc", "status: BADVERS"),
+    ] {
+        let answer = dig(&world.nodes[0].pods[0].netns, &format!("@{LOCAL} {how}.cluster.local")).await;
+        assert!(answer.contains(expected), "{how}: {answer}");
+    }
 }

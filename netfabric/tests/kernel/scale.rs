@@ -18,12 +18,14 @@ fn many(mut desired: Desired, count: u16, shift: u8) -> Arc<Desired> {
                 protocol: Protocol::Tcp,
                 port: 80,
                 node_port: None,
+                local: Vec::new(),
                 endpoints: vec![end(first), end(100), end(200)],
             };
             Service {
                 id: format!("default/s{n:05}").as_str().into(),
                 vip: Ipv4Addr::new(10, 43, 10 + high, low),
                 ports: vec![port],
+                traffic: Default::default(),
             }
         })
         .collect();

@@ -8,7 +8,7 @@ use std::thread::Builder;
 use crate::world::World;
 use crate::{
     api, applications, containers, create, distribution, habits, image_verbs, images, life, node, ports,
-    probes, registry, remote, rollouts, secrets, sets, stream, talk, volumes, watch, workloads,
+    probes, registry, remote, rollouts, secrets, services, sets, stream, talk, volumes, watch, workloads,
 };
 
 /// Only cases with this in their names.
@@ -82,6 +82,9 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         node::containers_of_a_pod_stop_together_and_those_that_do_not_listen_are_killed,
         ports::a_host_port_that_cannot_be_had_is_named_and_nothing_is_opened,
         volumes::data_outlives_its_pod_and_goes_with_its_claim,
+        services::clients_keep_their_endpoints_or_stay_on_their_machine,
+        services::pods_that_are_not_ready_have_names_where_their_service_says_so,
+        services::kubectl_applies_a_tcp_and_a_udp_port_of_one_number,
         sets::pods_of_a_stateful_set_know_each_other_and_survive_a_bad_update,
         sets::a_daemon_set_runs_on_every_machine_and_is_renewed_there,
         workloads::of_two_evictions_at_once_a_budget_lets_one_through,

@@ -6,12 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use api::kinds::Kind;
-use api::{Object, keys};
-use netfabric::{Endpoint, Protocol, Service, ServicePort};
+use api::network::Network;
+use api::{Object, balancer, keys};
+use netfabric::{Balancer, Endpoint, Protocol, Service, ServicePort, Traffic};
 use raft_store::View;
 use serde_json::Value;
 
 use super::kept::{Kept, Key};
+use super::networks::{self, Networks, Wish};
+
+/// How long a client keeps its endpoint unless the service says otherwise, as in Kubernetes.
+const AFFINITY_SECONDS: u32 = 10_800;
 
 /// Names of the nodes whose pods are not to get new connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,6 +32,8 @@ struct Offer {
     id: String,
     vip: Ipv4Addr,
     ports: Vec<Port>,
+    network: Wish,
+    traffic: Traffic,
 }
 
 #[derive(PartialEq)]
@@ -37,16 +44,18 @@ struct Port {
     node_port: Option<u16>,
 }
 
-/// The ready ones of a slice's endpoints.
+/// A slice's endpoints: the ready ones with their nodes, and the others.
 #[derive(PartialEq)]
 struct Slice {
     service: Key,
     ports: Vec<(String, u16)>,
     endpoints: Vec<(Ipv4Addr, String)>,
+    unready: Vec<Ipv4Addr>,
 }
 
 /// All services, kept from view to view.
 pub struct Services {
+    pub networks: Networks,
     offers: Kept<Offer>,
     slices: Kept<Slice>,
     /// The keys of services and their slices.
@@ -60,6 +69,7 @@ pub struct Services {
 impl Default for Services {
     fn default() -> Services {
         Services {
+            networks: Networks::default(),
             offers: Kept::of("Service", offer),
             slices: Kept::of("EndpointSlice", slice),
             slices_of: BTreeSet::new(),
@@ -85,17 +95,21 @@ impl Services {
                 stale.insert(slice.service.clone());
             }
         });
-        !self.stale.is_empty()
+        let has_moved = self.networks.follow(view);
+        if has_moved {
+            self.stale.extend(self.offers.entries().map(|(key, _)| key.clone()));
+        }
+        has_moved || !self.stale.is_empty()
     }
 
-    /// The services without the endpoints that are out.
-    pub fn without(&mut self, out: Out) -> Vec<Service> {
+    /// The services as the node `me` has them, without the endpoints that are out.
+    pub fn without(&mut self, me: &str, out: Out) -> Vec<Service> {
         if self.out != out {
             self.out = out;
             self.stale.extend(self.made.keys().cloned());
         }
         for key in std::mem::take(&mut self.stale) {
-            match self.make(&key) {
+            match self.make(&key, me) {
                 Some(service) => drop(self.made.insert(key, service)),
                 None => drop(self.made.remove(&key)),
             }
@@ -108,25 +122,39 @@ impl Services {
         self.stale.iter().filter_map(|key| std::str::from_utf8(key).ok()).collect()
     }
 
-    fn make(&self, key: &Key) -> Option<Service> {
+    fn make(&self, key: &Key, me: &str) -> Option<Service> {
         let offer = self.offers.get(key)?;
         let slices =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
+        let ready = slices.iter().flat_map(|slice| &slice.endpoints).map(|(address, _)| *address);
+        let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
+        let network = self.networks.of_service(&offer.network, ready, unready)?;
+        let home = (offer.network != Wish::All).then(|| networks::id(network));
+        let traffic = Traffic { network: home, ..offer.traffic.clone() };
         let ports = offer.ports.iter().map(|port| ServicePort {
             protocol: port.protocol,
             port: port.port,
             node_port: port.node_port,
-            endpoints: self.endpoints(&port.name, &slices),
+            endpoints: self.endpoints(&port.name, &slices, network, |node| !self.out.dead.contains(node)),
+            local: self.endpoints(&port.name, &slices, network, |node| node == me),
         });
-        Some(Service { id: offer.id.as_str().into(), vip: offer.vip, ports: ports.collect() })
+        Some(Service { id: offer.id.as_str().into(), vip: offer.vip, ports: ports.collect(), traffic })
     }
 
-    fn endpoints(&self, port: &str, slices: &[&Slice]) -> Vec<Endpoint> {
+    fn endpoints(
+        &self,
+        port: &str,
+        slices: &[&Slice],
+        network: &Network,
+        counts: impl Fn(&str) -> bool,
+    ) -> Vec<Endpoint> {
         let (mut trusted, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
         for slice in slices {
             let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port) else { continue };
-            for (address, node) in slice.endpoints.iter().filter(|(_, node)| !self.out.dead.contains(node)) {
+            let within =
+                slice.endpoints.iter().filter(|(address, _)| !self.networks.is_apart(*address, network));
+            for (address, node) in within.filter(|(_, node)| counts(node)) {
                 let set = if self.out.suspected.contains(node) { &mut doubtful } else { &mut trusted };
                 set.insert(Endpoint { address: *address, port: *port });
             }
@@ -153,7 +181,30 @@ fn offer(service: &Object) -> Option<Offer> {
         id: format!("{}/{}", service.namespace(), service.name()),
         vip: service.text("/spec/clusterIP").parse().ok()?,
         ports: service.list("/spec/ports").iter().filter_map(port).collect(),
+        network: Wish::of(service),
+        traffic: traffic(service),
     })
+}
+
+fn traffic(service: &Object) -> Traffic {
+    let seconds = u32::try_from(service.int("/spec/sessionAffinityConfig/clientIP/timeoutSeconds")).ok();
+    let seconds = seconds.filter(|seconds| (1..=86_400).contains(seconds)).unwrap_or(AFFINITY_SECONDS);
+    let ranges = service.list("/spec/loadBalancerSourceRanges");
+    let sources = ranges.iter().filter_map(|range| range.as_str()?.trim().parse().ok());
+    let sources = (!ranges.is_empty()).then(|| sources.collect());
+    Traffic {
+        network: None,
+        affinity_seconds: (service.text("/spec/sessionAffinity") == "ClientIP").then_some(seconds),
+        internal_local: service.text("/spec/internalTrafficPolicy") == "Local",
+        external_local: service.text("/spec/externalTrafficPolicy") == "Local",
+        balancer: balancer::given(service).map(|(address, _)| Balancer { address, held: false, sources }),
+    }
+}
+
+/// The addresses of a slice's endpoints that are not ready.
+pub fn unready(slice: &Object) -> Vec<Ipv4Addr> {
+    let unready = slice.list("/endpoints").iter().filter(|endpoint| !is_ready(endpoint));
+    unready.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok()).collect()
 }
 
 fn slice(slice: &Object) -> Option<Slice> {
@@ -164,6 +215,7 @@ fn slice(slice: &Object) -> Option<Slice> {
     };
     Some(Slice {
         service: service_key(slice)?,
+        unready: unready(slice),
         ports: slice.list("/ports").iter().filter_map(port).collect(),
         endpoints: slice.list("/endpoints").iter().filter(|one| is_ready(one)).filter_map(endpoint).collect(),
     })

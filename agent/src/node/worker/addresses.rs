@@ -1,38 +1,45 @@
-//! The addresses of this node's pods, out of the node's block.
+//! The addresses of this node's pods, out of the node's blocks.
 //!
 //! Decides which address a pod gets: the next in turn, so that one that was given back rests for as long as the block allows.
 //! What was given is kept in the run directory, which lives exactly as long as the sandboxes do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
+use api::prefix::Ipv4Net;
+
 /// Addresses by pod uid.
 pub struct Addresses {
     directory: PathBuf,
-    block: u8,
     state: Mutex<State>,
 }
 
 struct State {
     given: BTreeMap<String, Ipv4Addr>,
-    last: u8,
+    /// Of each block, the one that was given last.
+    last: BTreeMap<Ipv4Net, Ipv4Addr>,
+}
+
+/// Without the block's first and last address, and the node's own.
+fn for_pods(block: Ipv4Net) -> std::ops::Range<Ipv4Addr> {
+    (block.address().to_bits() + 2).into()..block.last()
 }
 
 /// No address can be given.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    #[error("all 252 pod addresses of this node are in use")]
-    Exhausted,
+    #[error("all addresses of {0}, this node's part of the network, are in use")]
+    Exhausted(Ipv4Net),
     #[error("{}: {cause}", path.display())]
     Record { path: PathBuf, cause: std::io::Error },
 }
 
 impl Addresses {
     /// Reads what an earlier agent gave out.
-    pub fn open(run: &std::path::Path, block: u8) -> Result<Addresses, AddressError> {
+    pub fn open(run: &std::path::Path) -> Result<Addresses, AddressError> {
         let directory = run.join("addresses");
         fs::create_dir_all(&directory)
             .map_err(|cause| AddressError::Record { path: directory.clone(), cause })?;
@@ -45,36 +52,34 @@ impl Addresses {
                 given.insert(uid, address);
             }
         }
-        let last = given.values().map(|address: &Ipv4Addr| address.octets()[3]).max().unwrap_or(1);
-        Ok(Addresses { directory, block, state: Mutex::new(State { given, last }) })
+        Ok(Addresses { directory, state: Mutex::new(State { given, last: BTreeMap::new() }) })
     }
 
     /// Leaves a pod the address that it had before this boot, if that is free. After it, nobody else is given it.
-    pub fn keep(&self, uid: &str, address: Ipv4Addr) {
+    pub fn keep(&self, uid: &str, address: Ipv4Addr, block: Ipv4Net) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let ours = address.octets()[..3] == [10, 42, self.block] && (2..=254).contains(&address.octets()[3]);
+        let ours = for_pods(block).contains(&address);
         let is_free = !state.given.contains_key(uid) && !state.given.values().any(|taken| *taken == address);
         if ours && is_free && fs::write(self.directory.join(uid), address.to_string()).is_ok() {
             state.given.insert(uid.into(), address);
-            state.last = state.last.max(address.octets()[3]);
         }
     }
 
     /// The pod's address, a new one unless it has one.
-    pub fn give(&self, uid: &str) -> Result<Ipv4Addr, AddressError> {
+    pub fn give(&self, uid: &str, block: Ipv4Net) -> Result<Ipv4Addr, AddressError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(address) = state.given.get(uid) {
             return Ok(*address);
         }
-        let taken: Vec<u8> = state.given.values().map(|address| address.octets()[3]).collect();
-        let start = u16::from(state.last.max(1) - 1);
-        let next = (0..253u16).map(|step| (2 + (start + step) % 253) as u8).find(|low| !taken.contains(low));
-        let low = next.ok_or(AddressError::Exhausted)?;
-        let address = Ipv4Addr::new(10, 42, self.block, low);
+        let taken: BTreeSet<Ipv4Addr> =
+            state.given.values().copied().filter(|one| block.contains(*one)).collect();
+        let last = state.last.get(&block).or(taken.last()).copied();
+        let mut in_turn = for_pods(block).skip_while(|one| Some(*one) <= last).chain(for_pods(block));
+        let address = in_turn.find(|one| !taken.contains(one)).ok_or(AddressError::Exhausted(block))?;
         let path = self.directory.join(uid);
         fs::write(&path, address.to_string()).map_err(|cause| AddressError::Record { path, cause })?;
         state.given.insert(uid.into(), address);
-        state.last = low;
+        state.last.insert(block, address);
         Ok(address)
     }
 
@@ -92,17 +97,19 @@ impl Addresses {
 mod tests {
     use super::*;
 
+    const BLOCK: Ipv4Net = Ipv4Net::around(Ipv4Addr::new(10, 42, 3, 0), 24);
+
     #[test]
     fn pods_keep_their_addresses_through_a_boot() {
         let run = std::env::temp_dir().join(format!("skein-kept-addresses-{}", std::process::id()));
-        let addresses = Addresses::open(&run, 3).unwrap();
+        let addresses = Addresses::open(&run).unwrap();
         let low = |n| Ipv4Addr::new(10, 42, 3, n);
-        addresses.keep("b", low(3));
-        addresses.keep("a", low(2));
-        addresses.keep("late", low(2));
-        addresses.keep("of another block", Ipv4Addr::new(10, 42, 4, 9));
-        addresses.keep("on the host's network", Ipv4Addr::new(192, 0, 2, 1));
-        let given = ["late", "b", "a", "of another block"].map(|uid| addresses.give(uid).unwrap());
+        addresses.keep("b", low(3), BLOCK);
+        addresses.keep("a", low(2), BLOCK);
+        addresses.keep("late", low(2), BLOCK);
+        addresses.keep("of another block", Ipv4Addr::new(10, 42, 4, 9), BLOCK);
+        addresses.keep("on the host's network", Ipv4Addr::new(192, 0, 2, 1), BLOCK);
+        let given = ["late", "b", "a", "of another block"].map(|uid| addresses.give(uid, BLOCK).unwrap());
         assert_eq!(given, [low(4), low(3), low(2), low(5)]);
         fs::remove_dir_all(&run).unwrap();
     }
@@ -110,18 +117,22 @@ mod tests {
     #[test]
     fn addresses_are_given_in_turn_and_survive_a_restart() {
         let run = std::env::temp_dir().join(format!("skein-addresses-{}", std::process::id()));
-        let addresses = Addresses::open(&run, 3).unwrap();
-        let first = addresses.give("a").unwrap();
-        let second = addresses.give("b").unwrap();
+        let addresses = Addresses::open(&run).unwrap();
+        let first = addresses.give("a", BLOCK).unwrap();
+        let second = addresses.give("b", BLOCK).unwrap();
         assert_eq!((first, second), (Ipv4Addr::new(10, 42, 3, 2), Ipv4Addr::new(10, 42, 3, 3)));
         addresses.take_back("a");
-        assert_eq!(addresses.give("c").unwrap(), Ipv4Addr::new(10, 42, 3, 4), "the returned address rests");
-        let again = Addresses::open(&run, 3).unwrap();
-        assert_eq!(again.give("b").unwrap(), second);
+        assert_eq!(
+            addresses.give("c", BLOCK).unwrap(),
+            Ipv4Addr::new(10, 42, 3, 4),
+            "the returned address rests"
+        );
+        let again = Addresses::open(&run).unwrap();
+        assert_eq!(again.give("b", BLOCK).unwrap(), second);
         for n in 0..251 {
-            again.give(&format!("x{n}")).unwrap();
+            again.give(&format!("x{n}"), BLOCK).unwrap();
         }
-        assert!(matches!(again.give("more"), Err(AddressError::Exhausted)));
+        assert!(matches!(again.give("more", BLOCK), Err(AddressError::Exhausted(_))));
         fs::remove_dir_all(&run).unwrap();
     }
 }

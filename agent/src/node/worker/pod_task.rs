@@ -317,7 +317,7 @@ impl PodTask {
 
     async fn sandbox(&mut self, pod: &Object) -> Result<(), ActError> {
         self.attached = false;
-        let address = self.cluster.addresses.give(pod.uid()).map_err(failed)?;
+        let address = self.address(pod).map_err(ActError::Sandbox)?;
         let refused = |error: &dyn std::fmt::Display| ActError::Sandbox(error.to_string());
         let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let machine = nix::unistd::gethostname().unwrap_or_default();

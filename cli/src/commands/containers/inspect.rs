@@ -130,6 +130,8 @@ fn described(pod: &Object, image: &Value, mounts: &[Value]) -> Value {
         ("", Default::default())
     };
     let command = command(spec, image).concat();
+    let network =
+        pod.0["metadata"]["annotations"][api::network::NETWORK].as_str().unwrap_or(api::network::DEFAULT);
     json!({
         "Id": pods::id(&pod.0), "Name": format!("/{}", names::shown(&pod.0)), "Created": pod.text("/metadata/creationTimestamp"),
         "Path": command.first(), "Args": command.get(1..), "Platform": "linux", "Image": status["imageID"],
@@ -141,7 +143,7 @@ fn described(pod: &Object, image: &Value, mounts: &[Value]) -> Value {
         },
         "RestartCount": status["restartCount"].as_u64().unwrap_or(0).saturating_sub(containers::run(pod).into()),
         "Config": config(pod, spec, image), "HostConfig": host_config(pod, spec), "Mounts": mounts,
-        "NetworkSettings": {"IPAddress": address, "Ports": ports, "Networks": {"default": {"IPAddress": address}}},
+        "NetworkSettings": {"IPAddress": address, "Ports": ports, "Networks": {network: {"IPAddress": address}}},
         "Node": pod.text("/spec/nodeName"), "Namespace": pod.namespace(),
     })
 }

@@ -13,6 +13,7 @@ use super::Routing;
 pub struct AddressInfo {
     pub index: u32,
     pub address: IpAddr,
+    pub length: u8,
     pub label: String,
 }
 
@@ -47,5 +48,10 @@ pub fn read_address(message: AddressMessage) -> Option<AddressInfo> {
             _ => {}
         }
     }
-    Some(AddressInfo { index: message.header.index, address: local.or(other)?, label })
+    Some(AddressInfo {
+        index: message.header.index,
+        address: local.or(other)?,
+        length: message.header.prefix_len,
+        label,
+    })
 }

@@ -13,11 +13,22 @@ use tracing::warn;
 
 use super::{PodTask, document};
 use crate::node;
+use crate::node::fabric::networks;
 use crate::node::worker::spec::{self, Surroundings};
 use crate::node::worker::volumes;
 use crate::objects::decode_object;
 
 impl PodTask {
+    /// The pod's address: the one that it has, else a new one of its network.
+    pub(super) fn address(&self, pod: &Object) -> Result<std::net::Ipv4Addr, String> {
+        let cluster = &self.cluster;
+        if let Some(address) = cluster.addresses.get(pod.uid()) {
+            return Ok(address);
+        }
+        let block = networks::block_for(&cluster.store.view(), pod, cluster.identity.member.block)?;
+        cluster.addresses.give(pod.uid(), block).map_err(|error| error.to_string())
+    }
+
     /// Hands on what the newest local state and this machine say.
     pub(super) fn look_around<T>(&self, pod: &Object, look: impl FnOnce(&Surroundings<'_>) -> T) -> T {
         let view = self.cluster.store.view();

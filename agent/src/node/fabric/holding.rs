@@ -1,0 +1,128 @@
+//! Whether this machine may have the load balancers' addresses that the state gives it, and when it says so to its neighbours.
+//!
+//! Decides that only what a majority has just confirmed is announced. Without one, an address stays until another machine answers for
+//! it. Must not choose holders: the leader does.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use api::balancer;
+use control::health::Health;
+use netfabric::arp;
+use tokio::sync::watch;
+
+use super::kept::Kept;
+use crate::clock::blocking;
+use crate::store::Store;
+use crate::timing::HOLDER_ROUND;
+
+pub type Addresses = BTreeSet<Ipv4Addr>;
+
+/// After a change addresses are announced in so many rounds, then in one of `RARELY`.
+const OFTEN: u32 = 4;
+const RARELY: u32 = 20;
+
+/// What a round has found out.
+enum Word {
+    /// The state is the majority's.
+    Confirmed,
+    /// No majority answers; other machines answer for these.
+    Alone(Addresses),
+}
+
+#[derive(Default)]
+struct Holder {
+    /// Given up until the majority is heard again.
+    yielded: Addresses,
+    /// Confirmed rounds since neighbours may have heard something else.
+    rounds: u32,
+}
+
+impl Holder {
+    /// Which of the given addresses to have, and whether to announce them.
+    fn decide(&mut self, given: &Addresses, word: Word, is_stirred: bool) -> (Addresses, bool) {
+        match word {
+            Word::Alone(claimed) => {
+                self.yielded.extend(claimed);
+                self.rounds = 0;
+                (given - &self.yielded, false)
+            }
+            Word::Confirmed => {
+                self.yielded.clear();
+                self.rounds = if is_stirred { 1 } else { self.rounds.wrapping_add(1) };
+                (given.clone(), self.rounds <= OFTEN || self.rounds.is_multiple_of(RARELY))
+            }
+        }
+    }
+}
+
+/// Tells `held` what this machine may have, first once that is known. Runs as long as the process does.
+pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>>) {
+    store.to_set_up_by().await;
+    let mut views = store.objects();
+    let mut services =
+        Kept::of("Service", |service| balancer::given(service).map(|(ip, holder)| (ip, holder.to_string())));
+    let mut nodes = Kept::of("Node", |node| Some(Health::of(node)));
+    // What this machine is given, and whether an address or a machine has come or gone.
+    let mut look = || {
+        let (view, mut differs) = (store.view(), false);
+        services.follow(&view, |_, _, _| differs = true);
+        nodes.follow(&view, |_, _, _| differs = true);
+        (
+            services.all().filter(|(_, holder)| *holder == me).map(|(ip, _)| *ip).collect::<Addresses>(),
+            differs,
+        )
+    };
+    let mut holder = Holder::default();
+    let (mut given, mut is_stirred) = look();
+    loop {
+        let word = ask(&store, &given).await;
+        // What has come meanwhile was not asked about: the next round does that.
+        let (newest, differs) = look();
+        let (kept, announces) = holder.decide(&(&given & &newest), word, is_stirred);
+        held.send_if_modified(|now| now.replace(kept.clone()).as_ref() != Some(&kept));
+        if announces && !kept.is_empty() {
+            let _ = blocking(move || arp::announce(&kept)).await;
+        }
+        (given, is_stirred) = (newest, differs);
+        let mut rest = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
+        while !is_stirred {
+            tokio::select! {
+                () = &mut rest, if !given.is_empty() => break,
+                changed = views.changed() => if changed.is_err() { return },
+            }
+            (given, is_stirred) = look();
+        }
+    }
+}
+
+async fn ask(store: &Store, given: &Addresses) -> Word {
+    if given.is_empty()
+        || matches!(tokio::time::timeout(HOLDER_ROUND, store.linearizable()).await, Ok(Some(_)))
+    {
+        return Word::Confirmed;
+    }
+    let given = given.clone();
+    Word::Alone(blocking(move || arp::claimed(&given).unwrap_or_default()).await.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_holder_without_a_majority_keeps_its_address_in_silence_until_another_one_has_it() {
+        let (given, none) = (Addresses::from([[192, 0, 2, 100].into()]), Addresses::new());
+        let mut holder = Holder::default();
+        let announced = (0..40).filter(|_| holder.decide(&given, Word::Confirmed, false).1).count();
+        assert_eq!(announced, 6);
+        assert_eq!(holder.decide(&given, Word::Alone(none.clone()), true), (given.clone(), false));
+        assert_eq!(holder.decide(&given, Word::Alone(given.clone()), false), (none.clone(), false));
+        assert_eq!(
+            holder.decide(&given, Word::Alone(none.clone()), false),
+            (none, false),
+            "it does not bounce back"
+        );
+        assert_eq!(holder.decide(&given, Word::Confirmed, false), (given, true));
+    }
+}

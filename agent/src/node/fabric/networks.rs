@@ -1,0 +1,132 @@
+//! The cluster's networks, and which of them a pod or a service is in.
+//!
+//! Decides that for rules and names alike. A pod that has an address is in the network of that address, whatever is annotated later.
+
+use std::net::Ipv4Addr;
+
+use api::kinds::Kind;
+use api::network::{self, DEFAULT, Network};
+use api::prefix::Ipv4Net;
+use api::{Object, keys};
+use netfabric::NetworkId;
+use raft_store::View;
+
+use super::kept::{Kept, Key};
+
+/// All networks, kept from view to view.
+pub struct Networks {
+    default: Network,
+    made: Kept<Network>,
+    /// What namespaces name.
+    namespaces: Kept<String>,
+}
+
+/// What a service says of its network.
+#[derive(Clone, PartialEq)]
+pub enum Wish {
+    Named(String),
+    /// Nothing: the key of its namespace.
+    Silent(Key),
+    /// It is the cluster's API, which all networks have.
+    All,
+}
+
+impl Wish {
+    pub fn of(service: &Object) -> Wish {
+        match network::named_by(service) {
+            _ if (service.namespace(), service.name()) == ("default", "kubernetes") => Wish::All,
+            Some(name) => Wish::Named(name.into()),
+            None => Wish::Silent(key("Namespace", service.namespace())),
+        }
+    }
+}
+
+impl Default for Networks {
+    fn default() -> Networks {
+        Networks {
+            default: Network::default(),
+            made: Kept::of("Network", |object| Network::of(object).filter(|network| network.name != DEFAULT)),
+            namespaces: Kept::of("Namespace", |namespace| network::named_by(namespace).map(String::from)),
+        }
+    }
+}
+
+impl Networks {
+    pub fn in_view(view: &View) -> Networks {
+        let mut networks = Networks::default();
+        networks.follow(view);
+        networks
+    }
+
+    /// Goes on to this view; true if it says something else.
+    pub fn follow(&mut self, view: &View) -> bool {
+        let mut differs = false;
+        self.made.follow(view, |_, _, _| differs = true);
+        self.namespaces.follow(view, |_, _, _| differs = true);
+        differs
+    }
+
+    /// The default one first.
+    pub fn all(&self) -> impl Iterator<Item = &Network> {
+        std::iter::once(&self.default).chain(self.made.all())
+    }
+
+    pub fn of_address(&self, address: Ipv4Addr) -> Option<&Network> {
+        self.all().find(|network| network.cidr.contains(address))
+    }
+
+    /// Whether the address is one of another network than this.
+    pub fn is_apart(&self, address: Ipv4Addr, from: &Network) -> bool {
+        self.of_address(address).is_some_and(|network| network.vni != from.vni)
+    }
+
+    /// The one that a service names, else that of its endpoints, else its namespace's. Of endpoints in several networks, those of the
+    /// namespace's count. None: there is no network of that name.
+    pub fn of_service(
+        &self,
+        wish: &Wish,
+        ready: impl Iterator<Item = Ipv4Addr>,
+        others: impl Iterator<Item = Ipv4Addr>,
+    ) -> Option<&Network> {
+        let named = |name: &str| self.all().find(|network| network.name == name);
+        let usual = match wish {
+            Wish::Named(name) => return named(name),
+            Wish::Silent(namespace) => self.namespaces.get(namespace).map_or(DEFAULT, String::as_str),
+            Wish::All => DEFAULT,
+        };
+        let addresses = ready.map(|address| (0, address)).chain(others.map(|address| (1, address)));
+        let found = addresses.filter_map(|(rank, address)| Some((rank, self.of_address(address)?)));
+        let best = found.min_by_key(|(rank, network)| (*rank, network.name != usual, network.vni));
+        best.map(|(_, network)| network).or_else(|| named(usual))
+    }
+}
+
+/// A network's number is its VXLAN id; but the default one's is 1, and so these two change places.
+pub fn id(network: &Network) -> NetworkId {
+    NetworkId(match network.vni {
+        _ if network.name == DEFAULT => 1,
+        1 => Network::default().vni,
+        vni => vni,
+    })
+}
+
+/// The block that a new pod gets its address from on the machine with this number, or why there is none.
+pub fn block_for(view: &View, pod: &Object, machine: u8) -> Result<Ipv4Net, String> {
+    let get = |kind, name| Object::from_slice(view.get(&key(kind, name))?.value()).ok();
+    let namespace = get("Namespace", pod.namespace());
+    let named = network::named_by(pod).or_else(|| network::named_by(namespace.as_ref()?));
+    let network = match named.filter(|_| pod.0["spec"]["hostNetwork"] != true) {
+        None | Some(DEFAULT) => Network::default(),
+        Some(name) => get("Network", name)
+            .and_then(|object| Network::of(&object))
+            .ok_or_else(|| format!("there is no network {name}: 'skein network create {name}' makes it"))?,
+    };
+    network.block(machine).ok_or_else(|| {
+        let (name, room) = (&network.name, network.machines());
+        format!("network {name} has room for the first {room} machines only: run it on one of them, or create a larger network")
+    })
+}
+
+fn key(kind: &str, name: &str) -> Key {
+    Kind::by_name(kind).map(|kind| keys::object(kind, "", name)).unwrap_or_default().into_bytes()
+}

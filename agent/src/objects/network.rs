@@ -1,0 +1,203 @@
+//! Networks and address pools: ranges that nothing else has.
+//!
+//! Decides which range and VXLAN id a network gets, what overlaps, and that neither goes while it is used.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use api::balancer::{self, Range, overlap, range_of};
+use api::errors::{ApiError, Cause};
+use api::kinds::Kind;
+use api::network::{self, DEFAULT, Network, SERVICES};
+use api::prefix::Ipv4Net;
+use api::{Object, keys};
+use raft_store::{View, version};
+use serde_json::json;
+
+use crate::members;
+use crate::store::TransactionBuilder;
+
+/// Whoever takes a range writes this key, so that two cannot take the same at once.
+const RANGES: &str = "a/ranges";
+const MOST_NETWORKS: usize = 200;
+
+/// What is left out of a network stays as it was picked.
+pub fn keep(old: &Object, new: &mut Object) {
+    for field in ["cidr", "vni", "blockSize"] {
+        if new.0["spec"].get(field).is_none() {
+            new.set(&["spec", field], old.0["spec"][field].clone());
+        }
+    }
+}
+
+/// Completes a new network. `subnets` are this machine's, by interface.
+pub fn allocate(
+    object: &mut Object,
+    view: &View,
+    subnets: &[(String, Ipv4Net)],
+) -> Result<TransactionBuilder, ApiError> {
+    let plan = turn(view)?;
+    let others = networks(view);
+    if others.iter().any(|other| other.name == object.name()) {
+        return Err(ApiError::AlreadyExists {
+            resource: "networks.skein.dev".into(),
+            name: object.name().into(),
+        });
+    }
+    if others.len() >= MOST_NETWORKS {
+        let why = format!(
+            "a cluster has {MOST_NETWORKS} networks at most: 'skein network prune' removes unused ones"
+        );
+        return Err(ApiError::Forbidden(why));
+    }
+    let mut taken = taken(view, "");
+    taken.extend(
+        subnets
+            .iter()
+            .map(|(link, subnet)| (range_of(*subnet), format!("{subnet} on this machine's {link}"))),
+    );
+    let clash = |cidr: Ipv4Net| taken.iter().find(|(range, _)| overlap(range, &range_of(cidr)));
+    if object.text("/spec/cidr").is_empty() {
+        let private = (44..=255).map(|second| [10, second]).chain((20..32).map(|second| [172, second]));
+        let free = private
+            .map(|[a, b]| Ipv4Net::around([a, b, 0, 0].into(), 16))
+            .find(|cidr| clash(*cidr).is_none());
+        let free =
+            free.ok_or_else(|| refused(object, "cidr", "no private /16 is free: give a range (--subnet)"))?;
+        object.set(&["spec", "cidr"], json!(free.to_string()));
+    }
+    let owner = |vni: i64| others.iter().find(|other| i64::from(other.vni) == vni);
+    if object.0["spec"].get("vni").is_none() {
+        object.set(
+            &["spec", "vni"],
+            json!((Network::default().vni.into()..).find(|vni| owner(*vni).is_none())),
+        );
+    }
+    if let Some(other) = owner(object.int("/spec/vni")) {
+        return Err(refused(object, "vni", &format!("is that of network {}", other.name)));
+    }
+    // Validation says what is wrong with it.
+    let Ok(cidr) = object.text("/spec/cidr").parse() else { return Ok(plan) };
+    if let Some((_, whose)) = clash(cidr) {
+        return Err(refused(
+            object,
+            "cidr",
+            &format!("overlaps {whose}: choose another range, or leave it out"),
+        ));
+    }
+    let machines = members::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
+    if object.0["spec"].get("blockSize").is_none() {
+        object.set(&["spec", "blockSize"], json!(network::block_size(cidr, machines)));
+    }
+    match Network::of(object).map(|network| network.machines()).filter(|room| *room < machines) {
+        Some(room) => Err(refused(
+            object,
+            "cidr",
+            &format!("has room for {room} of {machines} machines: choose a larger range"),
+        )),
+        None => Ok(plan),
+    }
+}
+
+pub fn allocate_pool(
+    old: Option<&Object>,
+    pool: &Object,
+    view: &View,
+) -> Result<TransactionBuilder, ApiError> {
+    let (taken, had) =
+        (taken(view, pool.name()), old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>());
+    let mut new = balancer::ranges(pool).filter(|range| !had.contains(range));
+    match new.find_map(|range| taken.iter().find(|(other, _)| overlap(&range, other))) {
+        Some((_, whose)) => Err(refused(
+            pool,
+            "addresses",
+            &format!("overlaps {whose}: a pool has addresses that nothing else uses"),
+        )),
+        None => turn(view),
+    }
+}
+
+/// The pods that are in a network, or would be when they start again.
+pub fn users(object: &Object, view: &View) -> Vec<String> {
+    let Some(network) = Network::of(object) else { return Vec::new() };
+    let has_address =
+        |pod: &Object| pod.text("/status/podIP").parse().is_ok_and(|ip| network.cidr.contains(ip));
+    let names = |object: &Object| network::named_by(object) == Some(&network.name);
+    let pods = all(view, "Pod").filter(|pod| has_address(pod) || names(pod));
+    pods.chain(all(view, "Namespace").filter(names)).map(title).collect()
+}
+
+/// The services that have addresses of a pool.
+pub fn users_of_pool(pool: &Object, view: &View) -> Vec<String> {
+    let is_its = |address: Ipv4Addr| balancer::ranges(pool).any(|range| range.contains(&address));
+    all(view, "Service")
+        .filter(|service| balancer::given(service).is_some_and(|(ip, _)| is_its(ip)))
+        .map(title)
+        .collect()
+}
+
+/// The subnets that this machine is in, by interface.
+pub fn own_subnets() -> Vec<(String, Ipv4Net)> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let subnets = interfaces.filter(|one| !netfabric::is_our_link(&one.interface_name)).filter_map(|one| {
+        let length = one.netmask?.as_sockaddr_in()?.ip().to_bits().count_ones() as u8;
+        Some((one.interface_name, Ipv4Net::around(one.address?.as_sockaddr_in()?.ip(), length)))
+    });
+    subnets.collect()
+}
+
+fn turn(view: &View) -> Result<TransactionBuilder, ApiError> {
+    if view.version() < version::NETWORKS {
+        let why = "networks and address pools need all machines upgraded: 'skein cluster status' shows which are not";
+        return Err(ApiError::Unavailable(why.into()));
+    }
+    Ok(TransactionBuilder::new()
+        .expect_unchanged(RANGES, view.get(RANGES.as_bytes()))
+        .put(RANGES, view.revision().0.to_string()))
+}
+
+/// All addresses that have a use in the cluster, without those of one pool, and what it is.
+fn taken(view: &View, but_pool: &str) -> Vec<(Range, String)> {
+    let mut taken = vec![(range_of(SERVICES), format!("the addresses of services ({SERVICES})"))];
+    for Network { name, cidr, .. } in networks(view) {
+        taken.push((range_of(cidr), format!("network {name} ({cidr})")));
+    }
+    for member in members::in_view(view) {
+        if let IpAddr::V4(address) = member.address.ip() {
+            taken.push((address..=address, format!("the address of machine {} ({address})", member.name)));
+        }
+    }
+    for pool in all(view, "AddressPool").filter(|pool| pool.name() != but_pool) {
+        taken.extend(balancer::ranges(&pool).map(|range| (range, format!("address pool {}", pool.name()))));
+    }
+    taken
+}
+
+fn networks(view: &View) -> Vec<Network> {
+    let made = all(view, "Network").filter_map(|object| Network::of(&object));
+    made.filter(|network| network.name != DEFAULT).chain([Network::default()]).collect()
+}
+
+fn all(view: &View, kind: &str) -> impl Iterator<Item = Object> {
+    let prefix = Kind::by_name(kind).map(|kind| keys::prefix(kind, None)).unwrap_or_default();
+    let entries: Vec<_> = view.prefix(prefix.as_bytes(), None).cloned().collect();
+    entries.into_iter().filter_map(|entry| Object::from_slice(entry.value()).ok())
+}
+
+fn title(object: Object) -> String {
+    let within = if matches!(object.namespace(), "" | "default") {
+        String::new()
+    } else {
+        format!("{}/", object.namespace())
+    };
+    format!("{} {within}{}", object.kind().to_lowercase(), object.name())
+}
+
+fn refused(object: &Object, field: &str, why: &str) -> ApiError {
+    let causes = vec![Cause::invalid(&format!("spec.{field}"), &object.0["spec"][field], why)];
+    ApiError::Invalid {
+        kind: object.kind().into(),
+        group: "skein.dev".into(),
+        name: object.name().into(),
+        causes,
+    }
+}

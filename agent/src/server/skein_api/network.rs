@@ -1,0 +1,57 @@
+//! What the machines' kernels have of the network.
+//!
+//! Decides that a machine which does not answer counts as one that differs. Must not change anything.
+
+use futures_util::future::join_all;
+use raft_store::Revision;
+use serde_json::json;
+
+use crate::context::MemberContext;
+use crate::members::in_view;
+use crate::mesh::wire::{Request, Response};
+use crate::objects::network::own_subnets;
+use crate::server::http::{self, Reply};
+use crate::timing;
+
+/// How many differences of one machine are named.
+const MOST: usize = 1_000;
+
+/// Asks every member where its kernel differs from the state.
+pub async fn check(cluster: &MemberContext) -> Reply {
+    let view = cluster.store.linearizable().await.unwrap_or_else(|| cluster.store.view());
+    let revision = view.revision().0;
+    let asked = in_view(&view).into_iter().map(async |member| {
+        let differences = if member.node_id() == cluster.me() {
+            here(cluster, revision).await
+        } else {
+            match cluster
+                .mesh
+                .request_for(member.node_id(), Request::CheckNetwork { revision }, timing::NETWORK_CHECK)
+                .await
+            {
+                Ok(Response::Differences(found)) => found,
+                _ => vec![
+                    "not checked: its agent does not answer, or is an older one ('skein node ls')".into(),
+                ],
+            }
+        };
+        json!({"name": member.name, "differences": differences})
+    });
+    Ok(http::json(200, &json!({"machines": join_all(asked).await})))
+}
+
+/// The differences of this machine, once it has that state.
+pub async fn here(cluster: &MemberContext, revision: u64) -> Vec<String> {
+    if cluster.store.at_least(Revision(revision)).await.is_none() {
+        return vec!["its state is behind the cluster's ('skein cluster status' there)".into()];
+    }
+    let mut found = cluster.fabric.check().await;
+    let more = found.split_off(found.len().min(MOST)).len();
+    found.extend((more > 0).then(|| format!("and {more} more")));
+    found
+}
+
+/// The subnets that this machine is in.
+pub fn subnets() -> Reply {
+    Ok(http::json(200, &own_subnets().iter().map(|(_, subnet)| subnet.to_string()).collect()))
+}

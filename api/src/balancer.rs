@@ -1,0 +1,42 @@
+//! Addresses of LoadBalancer services: the pools that they come from, and who holds them.
+//!
+//! Decides how both are written. Must not choose an address or a holder.
+
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use crate::Object;
+use crate::prefix::Ipv4Net;
+
+/// The annotation in which the cluster names the machine that has a service's address.
+pub const HOLDER: &str = "skein.dev/holder";
+
+pub type Range = RangeInclusive<Ipv4Addr>;
+
+/// One address, FIRST-LAST, or a prefix.
+pub fn range(text: &str) -> Option<Range> {
+    if let Ok(prefix) = text.trim().parse::<Ipv4Net>() {
+        return Some(range_of(prefix));
+    }
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.trim().parse().ok()?..=last.trim().parse().ok()?).filter(|range| !range.is_empty())
+}
+
+pub fn range_of(prefix: Ipv4Net) -> Range {
+    prefix.address()..=prefix.last()
+}
+
+pub fn overlap(one: &Range, other: &Range) -> bool {
+    one.start() <= other.end() && other.start() <= one.end()
+}
+
+/// The addresses of an AddressPool.
+pub fn ranges(pool: &Object) -> impl Iterator<Item = Range> {
+    pool.list("/spec/addresses").iter().filter_map(|text| range(text.as_str()?))
+}
+
+/// The address that the cluster gave a service, and the machine that holds it.
+pub fn given(service: &Object) -> Option<(Ipv4Addr, &str)> {
+    let holder = service.annotation(HOLDER)?;
+    Some((service.text("/status/loadBalancer/ingress/0/ip").parse().ok()?, holder))
+}

@@ -1,0 +1,69 @@
+//! The rows of our own group.
+//!
+//! Decides nothing: it is data.
+
+use super::{BASE, Kind};
+use crate::names::NameForm;
+use crate::{tables, validate};
+
+const OURS: Kind = Kind { group: "skein.dev", namespaced: false, ..BASE };
+
+pub const IMAGE: Kind = Kind {
+    kind: "Image",
+    plural: "images",
+    singular: "image",
+    short_names: &["img"],
+    name_form: NameForm::PathSegment,
+    type_name: "skein.v1.Image",
+    columns: tables::IMAGE,
+    cells: tables::image,
+    validate: validate::image,
+    ..OURS
+};
+
+pub const USER: Kind = Kind {
+    kind: "User",
+    plural: "users",
+    singular: "user",
+    name_form: NameForm::Label,
+    type_name: "skein.v1.User",
+    columns: tables::USER,
+    cells: tables::user,
+    ..OURS
+};
+
+pub const REPOSITORY: Kind = Kind {
+    kind: "Repository",
+    plural: "repositories",
+    singular: "repository",
+    short_names: &["repo"],
+    name_form: NameForm::PathSegment,
+    type_name: "skein.v1.Repository",
+    columns: tables::REPOSITORY,
+    cells: tables::repository,
+    ..OURS
+};
+
+pub const NETWORK: Kind = Kind {
+    kind: "Network",
+    plural: "networks",
+    singular: "network",
+    name_form: NameForm::PathSegment,
+    type_name: "skein.v1.Network",
+    columns: tables::NETWORK,
+    cells: tables::network,
+    validate: validate::network::check,
+    validate_update: validate::network::check_update,
+    ..OURS
+};
+
+pub const ADDRESS_POOL: Kind = Kind {
+    kind: "AddressPool",
+    plural: "addresspools",
+    singular: "addresspool",
+    type_name: "skein.v1.AddressPool",
+    columns: tables::ADDRESS_POOL,
+    cells: tables::address_pool,
+    validate: validate::network::check_pool,
+    ..OURS
+};

@@ -1,0 +1,109 @@
+//! Networks: their ranges, and each machine's block of them.
+//!
+//! Decides how a range is shared out, so that every machine computes the same without asking. Must not choose ranges.
+
+use std::net::Ipv4Addr;
+
+use crate::Object;
+use crate::prefix::Ipv4Net;
+
+/// The annotation by which a pod, a service or a namespace names its network.
+pub const NETWORK: &str = "skein.dev/network";
+/// Further names of a pod in its network, with commas between them.
+pub const ALIASES: &str = "skein.dev/network-aliases";
+/// The network of all that names none.
+pub const DEFAULT: &str = "default";
+/// The addresses of services, of all networks.
+pub const SERVICES: Ipv4Net = Ipv4Net::around(Ipv4Addr::new(10, 43, 0, 0), 16);
+/// Prefix length of the smallest block: five pods.
+pub const SMALLEST_BLOCK: u8 = 29;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Network {
+    pub name: String,
+    pub cidr: Ipv4Net,
+    /// The VXLAN id.
+    pub vni: u32,
+    /// Prefix length of each machine's block.
+    pub block_size: u8,
+}
+
+impl Default for Network {
+    fn default() -> Network {
+        let cidr = Ipv4Net::around(Ipv4Addr::new(10, 42, 0, 0), 16);
+        Network { name: DEFAULT.into(), cidr, vni: 4200, block_size: 24 }
+    }
+}
+
+impl Network {
+    pub fn of(object: &Object) -> Option<Network> {
+        let cidr: Ipv4Net = object.text("/spec/cidr").parse().ok()?;
+        let block_size = u8::try_from(object.int("/spec/blockSize")).ok()?;
+        let vni = u32::try_from(object.int("/spec/vni")).ok()?;
+        let fits = (cidr.length()..=SMALLEST_BLOCK).contains(&block_size);
+        fits.then(|| Network { name: object.name().into(), cidr, vni, block_size })
+    }
+
+    /// How many machines it has blocks for.
+    pub fn machines(&self) -> u32 {
+        1 << (self.block_size - self.cidr.length())
+    }
+
+    /// The block of the machine with this number, if the range reaches that far.
+    pub fn block(&self, machine: u8) -> Option<Ipv4Net> {
+        let machine = Some(u32::from(machine)).filter(|machine| *machine < self.machines())?;
+        let first = self.cidr.address().to_bits() + machine.checked_shl(32 - u32::from(self.block_size))?;
+        Some(Ipv4Net::around(first.into(), self.block_size))
+    }
+}
+
+/// A machine's own address in its block.
+pub fn overlay(block: Ipv4Net) -> Ipv4Addr {
+    (block.address().to_bits() + 1).into()
+}
+
+/// The block size for a range where nobody gives one: room for this many machines, and about four times as many pods on each as machines.
+pub fn block_size(cidr: Ipv4Net, machines: u32) -> u8 {
+    let needed = machines.next_power_of_two().ilog2() as u8;
+    let balanced = 30u8.saturating_sub(cidr.length()) / 2;
+    (cidr.length() + needed.max(balanced)).clamp(24, SMALLEST_BLOCK)
+}
+
+/// What [`is_name`] wants.
+pub const NAME: &str = "must be letters, digits, '-' and '_', at most 63 between two dots and 120 in all";
+
+/// Whether a network, or a container in one, may be called so: docker's names, as far as DNS carries them.
+pub fn is_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        let fits = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        label.len() <= 63 && label.starts_with(|c: char| c.is_ascii_alphanumeric()) && label.chars().all(fits)
+    };
+    name.len() <= 120 && name.split('.').all(is_label)
+}
+
+/// The network that an object names.
+pub fn named_by(object: &Object) -> Option<&str> {
+    object.annotation(NETWORK).filter(|name| !name.is_empty())
+}
+
+pub fn aliases(pod: &Object) -> impl Iterator<Item = &str> {
+    pod.annotation(ALIASES).unwrap_or("").split(',').map(str::trim).filter(|alias| !alias.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_shared_out_by_the_numbers_of_machines() {
+        let block = |cidr: &str, machines, number| {
+            let cidr = cidr.parse().unwrap();
+            let network = Network { cidr, block_size: block_size(cidr, machines), ..Network::default() };
+            network.block(number).map(|block| block.to_string())
+        };
+        assert_eq!(block("10.42.0.0/16", 3, 253).unwrap(), "10.42.253.0/24");
+        assert_eq!(block("172.20.0.0/24", 3, 7).unwrap(), "172.20.0.224/27");
+        assert_eq!(block("172.20.0.0/24", 3, 8), None);
+        assert_eq!(block("172.20.0.0/24", 9, 8).unwrap(), "172.20.0.128/28");
+    }
+}

@@ -1,0 +1,100 @@
+//! `skein address-pool`: the addresses that LoadBalancer services get.
+//!
+//! Decides what a pool is called that nobody names, and when to doubt that its addresses can be reached.
+
+use api::balancer;
+use api::prefix::Ipv4Net;
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::json;
+
+use super::{CommandError, words};
+use crate::client::Client;
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum AddressPool {
+    /// Give the cluster addresses of the machines' subnet that nothing else uses, DHCP included.
+    #[command(
+        visible_alias = "create",
+        after_help = "Example: skein address-pool add 192.0.2.100-192.0.2.120"
+    )]
+    Add {
+        /// FIRST-LAST, a prefix such as 192.0.2.96/28, or one address.
+        #[arg(required = true)]
+        addresses: Vec<String>,
+        /// Its name; else it is called by its first address.
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// List pools, and which service has which address on which machine.
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Remove pools that no service has an address of.
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Their names, or their addresses as they were added.
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+}
+
+impl AddressPool {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            AddressPool::Add { addresses, name } => add(client, &addresses, name).await,
+            AddressPool::Ls => list(client).await,
+            AddressPool::Rm { names } => {
+                let pools = words::all(client, "addresspools").await?;
+                for word in &names {
+                    let added = pools.iter().find(|pool| pool.list("/spec/addresses") == [json!(word)]);
+                    words::remove(client, "addresspools", added.map_or(word, |pool| pool.name())).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Result<(), CommandError> {
+    let firsts: Vec<_> = addresses.iter().filter_map(|text| Some(*balancer::range(text)?.start())).collect();
+    let name = name.or(firsts.first().map(ToString::to_string)).unwrap_or("pool".into());
+    let body = json!({"metadata": {"name": name}, "spec": {"addresses": addresses}}).to_string();
+    let kind = words::kind("addresspools")?;
+    client.ask(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
+    println!("{} created", words::title(kind, &name));
+    let subnets = client.get("/skein/v1/network/subnets").await?;
+    let subnets: Vec<Ipv4Net> =
+        subnets.as_array().into_iter().flatten().filter_map(|one| one.as_str()?.parse().ok()).collect();
+    for first in firsts.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first))) {
+        output::warn(&format!(
+            "{first} is in no subnet of this machine: clients need a route for it onto the machines' segment"
+        ));
+    }
+    Ok(())
+}
+
+async fn list(client: &Client) -> Result<(), CommandError> {
+    let (pools, services) =
+        (words::all(client, "addresspools").await?, words::all(client, "services").await?);
+    let mut rows = Vec::new();
+    for pool in &pools {
+        let mut used = services.iter().filter_map(|service| {
+            let (address, holder) = balancer::given(service)?;
+            let is_its = balancer::ranges(pool).any(|range| range.contains(&address));
+            is_its.then(|| {
+                [address.to_string(), format!("{}/{}", service.namespace(), service.name()), holder.into()]
+            })
+        });
+        let addresses: Vec<&str> =
+            pool.list("/spec/addresses").iter().filter_map(|one| one.as_str()).collect();
+        let own = [pool.name().to_string(), addresses.join(",")];
+        rows.push([&own[..], &used.next().unwrap_or_default()].concat());
+        rows.extend(used.map(|used| [&own[..], &used].concat()));
+    }
+    output::print(&output::layout(
+        &["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER"].map(String::from),
+        &rows,
+    ));
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! LoadBalancer services: their addresses, and the machines that hold them.
+//!
+//! Decides both, and that both stay for as long as they can: a move breaks connections. Must not touch services of another class, or
+//! such that another program has given an address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use api::Object;
+use api::balancer::{self, HOLDER, Range};
+use serde_json::json;
+
+use super::conditions::{self, Condition};
+use super::health::Health;
+use super::index::{Known, World};
+use super::step::{Context, Step};
+
+const READY: &str = "LoadBalancerReady";
+/// Machines with this label hold no address.
+const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// Whether a service wants an address of ours, or has one.
+pub fn concerns(service: &Object) -> bool {
+    wants(service) || service.annotation(HOLDER).is_some() || conditions::get(service, READY).is_some()
+}
+
+fn wants(service: &Object) -> bool {
+    let is_anothers =
+        service.annotation(HOLDER).is_none() && !service.list("/status/loadBalancer/ingress").is_empty();
+    service.text("/spec/type") == "LoadBalancer"
+        && service.text("/spec/loadBalancerClass").is_empty()
+        && !is_anothers
+}
+
+/// What all services share.
+struct Shared<'a> {
+    world: &'a World,
+    pools: Vec<Range>,
+    /// Who has which address: services, and machines.
+    owners: BTreeMap<Ipv4Addr, &'a Object>,
+    /// How many addresses each machine holds.
+    loads: BTreeMap<&'a str, usize>,
+}
+
+/// One step for each service. Who asks for an address by name comes first, then who has waited longest.
+pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
+    let world = cx.world;
+    let mut services: Vec<_> =
+        world.of_kind("Service").filter(|(_, known)| concerns(&known.object)).collect();
+    services.sort_by_key(|(_, Known { object, .. })| {
+        (object.text("/spec/loadBalancerIP").is_empty(), object.text("/metadata/creationTimestamp"))
+    });
+    let pools = world.of_kind("AddressPool").flat_map(|(_, pool)| balancer::ranges(&pool.object)).collect();
+    let mut shared = Shared { world, pools, owners: BTreeMap::new(), loads: BTreeMap::new() };
+    for (_, Known { object, .. }) in world.of_kind("Node") {
+        let addresses = object.list("/status/addresses").iter();
+        shared.owners.extend(
+            addresses.filter_map(|one| Some((one["address"].as_str()?.parse::<Ipv4Addr>().ok()?, object))),
+        );
+    }
+    for (_, Known { object, .. }) in &services {
+        if let Some((address, holder)) = balancer::given(object) {
+            shared.owners.entry(address).or_insert(object);
+            *shared.loads.entry(holder).or_default() += 1;
+        }
+    }
+    let steps = services.into_iter().map(|(key, known)| {
+        let mut step = Step::default();
+        let found =
+            wants(&known.object).then(|| Ok((shared.address(&known.object)?, shared.holder(&known.object)?)));
+        let told = written(cx, known, found, &mut step);
+        step.put_changed(key, known, told);
+        step
+    });
+    steps.collect()
+}
+
+/// The service with what it gets, or why it gets nothing.
+fn written(
+    cx: &Context<'_>,
+    known: &Known,
+    found: Option<Result<(Ipv4Addr, &str), String>>,
+    step: &mut Step,
+) -> Object {
+    let mut service = known.object.clone();
+    let annotations = service.metadata_mut().get_mut("annotations").and_then(|all| all.as_object_mut());
+    if annotations.and_then(|all| all.remove(HOLDER)).is_some() {
+        service.set(&["status", "loadBalancer"], json!({}));
+    }
+    let (status, reason, message) = match found {
+        None => {
+            conditions::remove(&mut service, READY);
+            return service;
+        }
+        Some(Ok((address, holder))) => {
+            service.set_annotation(HOLDER, holder);
+            service.set(&["status", "loadBalancer"], json!({"ingress": [{"ip": address, "ipMode": "VIP"}]}));
+            ("True", "AddressHeld", format!("{address} is on machine {holder}"))
+        }
+        Some(Err(why)) => ("False", "AddressPending", why),
+    };
+    conditions::set(&mut service, &Condition { name: READY, status, reason, message: &message }, &cx.time());
+    let tell = if status == "True" { Step::tell } else { Step::warn };
+    tell(step, (known.kind, &known.object), reason, message);
+    service
+}
+
+impl<'a> Shared<'a> {
+    fn address(&mut self, service: &'a Object) -> Result<Ipv4Addr, String> {
+        let is_pooled = |address: &Ipv4Addr| self.pools.iter().any(|range| range.contains(address));
+        let other =
+            |address: &Ipv4Addr| self.owners.get(address).filter(|owner| owner.uid() != service.uid());
+        let address = match service.text("/spec/loadBalancerIP") {
+            "" => {
+                let own = balancer::given(service).map(|(address, _)| address).filter(is_pooled);
+                // These are mostly a subnet's own, and its broadcast.
+                let pooled = self
+                    .pools
+                    .iter()
+                    .cloned()
+                    .flatten()
+                    .filter(|address| !matches!(address.octets()[3], 0 | 255));
+                let lack = if self.pools.is_empty() {
+                    "There is no address pool"
+                } else {
+                    "All addresses of the pools are in use"
+                };
+                own.into_iter().chain(pooled).find(|address| other(address).is_none()).ok_or_else(|| {
+                    format!("{lack}: 'skein address-pool add FIRST-LAST' adds free addresses of the machines' subnet")
+                })?
+            }
+            asked => asked.parse().ok().filter(is_pooled).ok_or_else(|| {
+                format!(
+                    "loadBalancerIP {asked} is in no address pool: 'skein address-pool add {asked}' adds it"
+                )
+            })?,
+        };
+        if let Some(owner) = other(&address) {
+            return Err(format!(
+                "{address} belongs to {} {}: ask for another loadBalancerIP",
+                owner.kind(),
+                owner.name()
+            ));
+        }
+        self.owners.insert(address, service);
+        Ok(address)
+    }
+
+    fn holder(&mut self, service: &'a Object) -> Result<&'a str, String> {
+        let current = balancer::given(service).map(|(_, holder)| holder);
+        let slices = self.world.controlled(service.uid(), "EndpointSlice");
+        let ready = slices
+            .flat_map(|(_, slice)| slice.object.list("/endpoints"))
+            .filter(|one| one["conditions"]["ready"] != false);
+        let serving: BTreeSet<&str> = ready.filter_map(|endpoint| endpoint["nodeName"].as_str()).collect();
+        let is_local = service.text("/spec/externalTrafficPolicy") == "Local";
+        let nodes = || self.world.of_kind("Node").map(|(_, known)| &known.object);
+        // Its kernel goes on answering, and nobody is there to take the address off.
+        if let Some(away) =
+            nodes().find(|node| Some(node.name()) == current && Health::of(node) == Health::Away)
+        {
+            return Ok(away.name());
+        }
+        let fit = nodes().filter(|node| conditions::holds(node, "Ready") && node.label(EXCLUDED).is_none());
+        let best = fit.min_by_key(|node| {
+            let (name, is_cordoned) = (node.name(), node.0["spec"]["unschedulable"] == true);
+            let lacks = !serving.contains(name);
+            (is_local && lacks, is_cordoned, Some(name) != current, lacks, self.loads.get(name))
+        });
+        let best = best.map(Object::name).or(current);
+        let best = best.ok_or_else(|| format!("No machine is ready and without the label {EXCLUDED}"))?;
+        *self.loads.entry(best).or_default() += usize::from(Some(best) != current);
+        Ok(best)
+    }
+}

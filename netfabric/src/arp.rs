@@ -1,0 +1,77 @@
+//! Announcing addresses to the machines of a subnet, and asking whether one of them has an address (RFC 5227).
+//!
+//! Decides nothing: not when, and not what follows. Blocks; works in the caller's network namespace.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{MsgFlags, recv, sendto};
+use socket2::{Domain, Socket, Type};
+
+use crate::net::{HELD_LABEL, is_our_link};
+
+/// Ethernet's type for ARP, then: about Ethernet and IPv4, their lengths, a request (RFC 826).
+const REQUEST: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+/// How long machines of one subnet take to answer.
+const PATIENCE: Duration = Duration::from_millis(100);
+/// How many frames are looked at for an answer.
+const MOST_FRAMES: usize = 4096;
+
+/// Says "these are here" of those addresses that are. Whoever misses it hears the next one.
+pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
+    let announced = || -> io::Result<()> {
+        let socket = open()?;
+        let all: Vec<InterfaceAddress> = getifaddrs()?.collect();
+        for held in &all {
+            let address = held.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
+            let Some(address) = address.filter(|address| addresses.contains(address)) else { continue };
+            let is_its = |link: &&InterfaceAddress| {
+                format!("{:.12}{HELD_LABEL}", link.interface_name) == held.interface_name
+            };
+            all.iter().filter(is_its).for_each(|link| request(&socket, link, address, address));
+        }
+        Ok(())
+    };
+    if let Err(error) = announced() {
+        tracing::warn!(%error, ?addresses, "addresses cannot be announced");
+    }
+}
+
+/// Those of the addresses that another machine answers for. The question changes nobody's tables.
+pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>> {
+    let socket = open()?;
+    let links: Vec<InterfaceAddress> =
+        getifaddrs()?.filter(|link| !is_our_link(&link.interface_name)).collect();
+    for link in links.iter().filter(|link| link.flags.contains(InterfaceFlags::IFF_BROADCAST)) {
+        addresses.iter().for_each(|address| request(&socket, link, Ipv4Addr::UNSPECIFIED, *address));
+    }
+    std::thread::sleep(PATIENCE);
+    // Two interfaces of this machine may hear each other.
+    let own: Vec<[u8; 6]> = links.iter().filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
+    let frames = std::iter::from_fn(|| {
+        let mut frame = [0; 42];
+        recv(socket.as_raw_fd(), &mut frame, MsgFlags::empty()).ok().map(|_| frame)
+    });
+    let foreign = frames.take(MOST_FRAMES).filter(|frame| own.iter().all(|mac| *mac != frame[22..28]));
+    let senders = foreign.map(|frame| Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]));
+    Ok(senders.filter(|sender| addresses.contains(sender)).collect())
+}
+
+/// Hears ARP on all interfaces.
+fn open() -> io::Result<Socket> {
+    let arp = i32::from((libc::ETH_P_ARP as u16).to_be());
+    Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(arp.into()))
+}
+
+/// Broadcasts a request, if the entry is an interface's own. One that is down has nobody to tell.
+fn request(socket: &Socket, link: &InterfaceAddress, sender: Ipv4Addr, target: Ipv4Addr) {
+    let Some(place) = link.address.as_ref().and_then(|address| address.as_link_addr()) else { return };
+    let Some(mac) = place.addr() else { return };
+    let frame = [&[0xff; 6][..], &mac, &REQUEST, &mac, &sender.octets(), &[0; 6], &target.octets()].concat();
+    let _ = sendto(socket.as_raw_fd(), &frame, place, MsgFlags::empty());
+}

@@ -1,0 +1,69 @@
+//! The chains that name single services and peers, because no map can say what they do.
+//!
+//! Decides their rules. Only first packets of the connections that they are about come here.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use super::{listed, plain};
+use crate::desired::{Desired, Endpoint, Network};
+use crate::net::fnv64;
+use crate::observed::Frontend;
+use crate::table::{Chain, sticky_chain};
+
+/// How many other members' DNS servers stand in for this node's.
+const STAND_INS: usize = 2;
+
+/// Who answers in a network while this node's agent is away: the members after it in a ring of names, so that the load of a restart is
+/// spread. Where there is none, the node itself.
+pub fn stand_ins(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
+    let serving = desired.peers.iter().filter(|peer| peer.serves_dns);
+    let mut ring: Vec<_> = serving
+        .filter_map(|peer| {
+            Some((&peer.name, peer.networks.iter().find(|part| part.id == network.id)?.overlay))
+        })
+        .collect();
+    ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
+    let chosen: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(STAND_INS).collect();
+    if chosen.is_empty() { vec![network.overlay] } else { chosen }
+}
+
+/// A question stays in its pod's network: the server tells by its source which names it may know.
+pub fn stand_in(desired: &Desired) -> Chain {
+    let rules = desired.networks.iter().enumerate().rev().map(|(index, network)| {
+        let servers = stand_ins(desired, network);
+        let arms = listed(servers.iter().enumerate().map(|(at, server)| format!("{at} : {server}")));
+        let from = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
+        format!("{from}dnat ip to numgen random mod {} map {arms}", servers.len())
+    });
+    plain("stand_in", rules.collect())
+}
+
+/// Who gets no answer at a load balancer's address.
+pub fn ranges(desired: &Desired) -> Chain {
+    let rules = desired.balanced().filter_map(|(_, balancer)| {
+        let sources = balancer.sources.as_ref()?;
+        let others =
+            if sources.is_empty() { String::new() } else { format!(" ip saddr != {}", listed(sources)) };
+        Some(format!("ip daddr {}{others} drop", balancer.address))
+    });
+    plain("ranges", rules.collect())
+}
+
+/// Leads a client to the endpoint that it is remembered with, else to any, which is remembered. An endpoint that leaves takes its rules
+/// along, so nothing has to be forgotten. Where `clients` is full no rule matches, and the ordinary draw follows.
+pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>, seconds: u32) -> Chain {
+    let (mut known, mut new) = (Vec::new(), Vec::new());
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        // A key cannot hold a constant, but a masked field can be one.
+        let pair = fnv64(&[&endpoint.address.octets(), &vip.octets()]) as u32;
+        let key = format!("ip saddr . (meta mark & 0x0 | {pair:#x})");
+        let protocol = frontend.protocol().name();
+        let lead = format!(
+            "update @clients {{ {key} timeout {seconds}s }} meta l4proto {protocol} dnat ip to {endpoint}"
+        );
+        known.push(format!("{key} @clients {lead}"));
+        new.push(format!("numgen random mod {} 0 {lead}", endpoints.len() - index));
+    }
+    plain(&sticky_chain(frontend), [known, new].concat())
+}

@@ -1,0 +1,183 @@
+//! Where services lead: affinity, traffic policies, load balancers.
+
+use std::collections::BTreeSet;
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use testbed::bed::OUTSIDE;
+
+use crate::world::{World, pod};
+
+/// A web server that says its own name and its client's address.
+pub const TELL: &str = r#"cd /tmp; busybox mkdir cgi-bin; f=cgi-bin/index.cgi
+printf '#!/bin/sh\necho; echo `hostname` $REMOTE_ADDR' > $f; busybox chmod +x $f; exec httpd -f -p 0.0.0.0:8080"#;
+const ADDRESS: &str = "10.77.0.200";
+
+pub fn sh(world: &World, host: usize, line: &str) -> String {
+    world.run(host, &["sh", "-c", line])
+}
+
+pub fn telling(name: &str, app: &str, node: &str) -> Value {
+    let mut pod = pod(name, TELL, "Always");
+    (pod["metadata"]["labels"], pod["spec"]["nodeName"]) = (json!({"app": app}), json!(node));
+    pod
+}
+
+/// Applies a service with port 80, by default for the application of its name; its address.
+pub fn service(world: &World, name: &str, more: Value) -> String {
+    let mut spec = json!({"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]});
+    spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}));
+    world.get(0, "service", name)["spec"]["clusterIP"].as_str().unwrap_or("").into()
+}
+
+/// Who answers twenty connections of a host.
+fn answering(world: &World, host: usize, to: &str) -> Vec<String> {
+    let all = sh(world, host, &format!("curl -s -m 2 --fail-early '{to}/?[1-20]' || echo nobody"));
+    let names: BTreeSet<&str> = all.lines().filter_map(|line| line.split(' ').next()).collect();
+    names.into_iter().map(String::from).collect()
+}
+
+fn from_outside(world: &World, to: &str) -> Option<String> {
+    Some(world.http(to)?.lines().last()?.to_string())
+}
+
+pub fn clients_keep_their_endpoints_or_stay_on_their_machine(world: &World) {
+    world.apply(0, &telling("led-1", "led", "host1"));
+    world.apply(0, &telling("led-2", "led", "host2"));
+    let vip = service(world, "led", json!({}));
+    world.until("both answer", || answering(world, 2, &vip) == ["led-1", "led-2"]);
+
+    service(
+        world,
+        "led",
+        json!({"type": "NodePort", "internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local"}),
+    );
+    let port = world.get(0, "service", "led")["spec"]["ports"][0]["nodePort"].clone();
+    for (host, own) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
+        world.until("its own answers", || answering(world, host, &vip) == [own]);
+        assert_eq!(answering(world, host, &format!("127.0.0.1:{port}")), [own]);
+        let seen = from_outside(world, &format!("{}:{port}", world.host(host).address()));
+        assert_eq!(seen, (host < 2).then(|| format!("{own} {OUTSIDE}")), "the client's address is kept");
+    }
+
+    service(world, "led", json!({"sessionAffinity": "ClientIP"}));
+    world.until("somebody answers", || !answering(world, 2, &vip).contains(&"nobody".into()));
+    let [kept] = &answering(world, 2, &vip)[..] else { panic!("several answer") };
+    sh(world, 0, &format!("skein delete pod {kept}"));
+    let other = if kept == "led-1" { "led-2" } else { "led-1" };
+    world.until("the other takes over", || answering(world, 2, &vip) == [other]);
+    sh(world, 0, &format!("skein delete service/led pod/{other}"));
+}
+
+pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &World) {
+    let mut pod = telling("early", "early", "host1");
+    (pod["spec"]["hostname"], pod["spec"]["subdomain"]) = (json!("one"), json!("early"));
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
+    world.apply(0, &pod);
+    let dig = || sh(world, 1, "dig @10.43.0.10 SRV early.default.svc.cluster.local");
+    service(world, "early", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
+    world.until("it has a name", || dig().contains("0 100 8080 one.early.default.svc.cluster.local."));
+    service(world, "early", json!({"clusterIP": "None"}));
+    world.until("it has none", || dig().contains("NXDOMAIN"));
+    let said = world
+        .fails(0, &["skein", "patch", "service/early", "-p", r#"{"spec": {"externalIPs": ["192.0.2.1"]}}"#]);
+    assert!(said.contains("spec.externalIPs: Forbidden") && said.contains("address-pool add"), "{said}");
+    sh(world, 0, "skein delete service/early pod/early");
+}
+
+pub fn kubectl_applies_a_tcp_and_a_udp_port_of_one_number(world: &World) {
+    for protocols in [&["TCP"][..], &["TCP", "UDP"], &["UDP"], &["TCP", "UDP"]] {
+        let port = |name: &&str| json!({"name": name.to_lowercase(), "port": 53, "protocol": name});
+        let ports: Vec<Value> = protocols.iter().map(port).collect();
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pair"}, "spec": {"ports": ports}});
+        let apply = world.host(0).command(["kubectl", "--kubeconfig=/srv/kubeconfig", "apply", "-f", "-"]);
+        apply.stdin(service.to_string()).ok().unwrap();
+        assert_eq!(
+            sh(world, 0, "skein get service pair -o jsonpath='{.spec.ports[*].protocol}'"),
+            protocols.join(" ")
+        );
+    }
+    sh(world, 0, "skein delete service/pair");
+}
+
+/// The hosts that have the address on their interface.
+fn holders(world: &World) -> Vec<usize> {
+    (0..3).filter(|host| sh(world, *host, "ip -4 addr show dev eth0").contains(ADDRESS)).collect()
+}
+
+fn the_holder(world: &World) -> usize {
+    let mut found = Vec::new();
+    world.until("one machine has it, and it answers", || {
+        found = holders(world);
+        found.len() == 1 && from_outside(world, &format!("{ADDRESS}:80")).is_some()
+    });
+    found[0]
+}
+
+#[test]
+fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() {
+    let world = &World::of(3, "balancer");
+    let (names, at) = (["host1", "host2", "host3"], &format!("{ADDRESS}:80"));
+    names.iter().for_each(|name| world.apply(0, &telling(name, "web", name)));
+    let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
+    service(world, "web", local);
+    world.until("an event says what to do", || {
+        sh(world, 0, "skein events").contains("skein address-pool add")
+    });
+    assert!(sh(world, 0, "skein get service web").contains("<pending>"));
+    assert!(world.fails(0, &["skein", "address-pool", "add", "10.77.0.0/25"]).contains("machine host1"));
+    sh(
+        world,
+        0,
+        "skein wait --for=condition=Ready pod -l app=web && skein address-pool add 10.77.0.200-10.77.0.201",
+    );
+    let first = the_holder(world);
+    assert_eq!(from_outside(world, at), Some(format!("{} {OUTSIDE}", names[first])));
+    assert!(
+        world.bed.outside().run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")]).unwrap().ok().is_err()
+    );
+    assert!(world.fails(0, &["skein", "address-pool", "rm", ADDRESS]).contains("in use by service web"));
+
+    let answers = while_asking(world, at, || {
+        world.host(first).stop_agent(Signal::SIGKILL).unwrap();
+        world.host(first).start_agent().unwrap();
+        world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
+    });
+    assert_eq!(answers, [Some(format!("{} {OUTSIDE}", names[first]))], "an agent's restart is not noticed");
+
+    let others: Vec<&str> =
+        names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
+    world.bed.partition(&[&[names[first]], &others]).unwrap();
+    world.until("another one answers", || from_outside(world, at).is_some());
+    let answers = while_asking(world, at, || {
+        world.bed.heal().unwrap();
+        world.until("it is back", || {
+            sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
+        });
+    });
+    let second = the_holder(world);
+    assert!(second != first && answers == [Some(format!("{} {OUTSIDE}", names[second]))], "{answers:?}");
+
+    sh(world, second, &format!("skein delete pod {}", names[second]));
+    world.until("it follows its endpoints", || the_holder(world) != second);
+    for (range, welcome) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
+        service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
+        world.until("the ranges count", || from_outside(world, at).is_some() == welcome);
+    }
+    sh(world, 0, "skein delete service web");
+    world.until("nobody has it", || holders(world).is_empty());
+}
+
+/// The answers that a client gets meanwhile, without repetitions.
+fn while_asking(world: &World, at: &str, act: impl FnOnce() + Send) -> Vec<Option<String>> {
+    let mut answers = vec![from_outside(world, at)];
+    testbed::clock::threads(|scope| {
+        let acting = scope.spawn(act);
+        while !acting.is_finished() {
+            answers.push(from_outside(world, at));
+        }
+    });
+    answers.dedup();
+    answers
+}

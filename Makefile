@@ -52,7 +52,7 @@ fmt: ## formats the sources
 	@$(ENV); cargo fmt --all
 
 bench: ## measures start, scale and failover times of what `make release` makes (needs root)
-	@scripts/setup.sh
+	@scripts/setup.sh bench-net
 	$(BENCH) $(ARGS)
 
 bench-store: ## the store beside Debian's etcd, same disk, syncs and TLS (needs root; ARGS: writes reads local memory kills restart observers ours, and numbers of clients; SKEIN_OTHER=PATH: beside another build of skein instead)

@@ -5,6 +5,7 @@
 #   scripts/setup.sh test        and kubectl and cargo-nextest
 #   scripts/setup.sh lint        and cargo-deny
 #   scripts/setup.sh bench       and etcd, which the store is measured beside
+#   scripts/setup.sh bench-net   and iperf3, dnsperf and unbound, which the network is measured with and beside
 #   scripts/setup.sh vm          and QEMU, for checks on whole machines
 #   scripts/setup.sh clients     and the clients of other people that speak to a cluster: kubectl, Python's, Rust's
 #
@@ -149,6 +150,15 @@ other_clients() {
         && cargo build --quiet --target-dir target)
 }
 
+# Debian would start unbound as the machine's resolver. One that was there before is left as it is.
+network_tools() {
+    if [ ! -x /usr/sbin/unbound ] && [ -d /run/systemd/system ]; then
+        say "unbound: masking its units, it runs in the bench's hosts only"
+        systemctl mask --quiet unbound.service unbound-resolvconf.service
+    fi
+    apt_install iperf3 dnsperf unbound
+}
+
 # QEMU's parts are of one version: one that came from elsewhere gives way to the distribution's.
 qemu() {
     apt_install openssh-client
@@ -179,9 +189,10 @@ for purpose in "$@"; do
         # Unoptimized: it looks at one lockfile, and is built in half the time.
         lint) cargo_tool cargo-deny "$DENY" --no-default-features --debug || fail "cargo-deny could not be built" ;;
         bench) apt_install etcd-server ;;
+        bench-net) network_tools ;;
         vm) qemu ;;
         clients) kubectl_tool; other_clients ;;
-        *) fail "unknown purpose '$purpose' (test, lint, bench, vm, clients)" ;;
+        *) fail "unknown purpose '$purpose' (test, lint, bench, bench-net, vm, clients)" ;;
     esac
 done
 mv $env .cache/env

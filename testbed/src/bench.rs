@@ -5,6 +5,7 @@
 mod containers;
 mod failure;
 mod idle;
+mod network;
 mod registry;
 mod start;
 pub mod store;
@@ -19,7 +20,8 @@ use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
 /// Measured in this order; `crowd` only when named.
-const KNOWN: [&str; 9] = ["run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "crowd"];
+const KNOWN: [&str; 10] =
+    ["run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "network", "crowd"];
 
 /// What can be named, for people.
 pub const PARTS: &str = "\
@@ -32,6 +34,7 @@ Parts:
   busy       false deaths while both cores are busy for two minutes
   follower   a follower's host is killed, until its pods run elsewhere
   leader     the same with the leader's, and until writes are back
+  network    TCP through a VIP, DNS beside unbound, a load balancer's move, 10,000 services
   crowd      as busy, with ten hosts; only when named
 Parts after 'store':
   writes, reads, local   operations a second and their 99th percentile
@@ -269,6 +272,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             "idle" => idle::quiet(&cluster)?,
             "busy" => idle::busy(&cluster)?,
             "follower" => failure::follower(&cluster)?,
+            "network" => network::figures(&cluster)?,
             _ => failure::leader(&cluster)?,
         }
     }

@@ -1,0 +1,187 @@
+//! What a service's address costs, names beside Debian's unbound, a load balancer's move, and the rules of 10,000 services.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use netfabric::{
+    Desired, Endpoint, Fabric, FabricConfig, Ipv4Net, LocalNode, Network, NetworkId, Protocol, Service,
+    ServicePort,
+};
+use serde_json::{Value, json};
+
+use super::{BenchError, Cluster, spread};
+use crate::{Host, clock, namespace};
+
+const ROUNDS: usize = 5;
+const OBJECTS: &str = "/api/v1/namespaces/default";
+const NAME: &str = "kubernetes.default.svc.cluster.local";
+/// Free on the bed's segment.
+const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
+
+pub fn figures(cluster: &Cluster) -> Result<(), BenchError> {
+    throughput(cluster)?;
+    names(cluster)?;
+    moves(cluster)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(rules())?)
+}
+
+/// From a pod to one on another host. Both run the machine's iperf3.
+fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
+    let shell = |line: &str| cluster.host(0).ok(["sh", "-ec", line]);
+    let lent = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
+    for (name, node) in [("source", "host1"), ("sink", "host2")] {
+        shell(&format!(
+            "skein run -d --name {name} -l app={name} --node {node} {lent} {} /usr/bin/iperf3 -s",
+            cluster.image
+        ))?;
+    }
+    let vip = expose(cluster, "sink", "ClusterIP", 5201)?["spec"]["clusterIP"].take();
+    let own = cluster.api(0).get(&format!("{OBJECTS}/pods/sink"))?["status"]["podIP"].take();
+    let send = |to: &Value| {
+        format!("skein exec source /usr/bin/iperf3 -c {to} -t 2 -f m | awk '/receiver/ {{print $7}}'")
+    };
+    cluster.wait("the service answers", || Ok(number(cluster.host(0), &send(&vip))? > 0.0))?;
+    in_turns(cluster.host(0), "TCP, Mbit/s", [("through the VIP", send(&vip)), ("to the pod", send(&own))])?;
+    shell("skein rm -f source sink; skein delete service sink")?;
+    Ok(())
+}
+
+fn names(cluster: &Cluster) -> Result<(), BenchError> {
+    let host = cluster.host(0);
+    let threads = std::thread::available_parallelism()?;
+    let settings = format!(
+        "server:\ninterface: 127.0.0.1\nnum-threads: {threads}\nusername: \"\"\nchroot: \"\"\npidfile: \"\"\nuse-syslog: no\n\
+         local-data: \"{NAME}. 5 A 10.43.0.1\"\n"
+    );
+    std::fs::write(host.srv_path().join("unbound.conf"), settings)?;
+    std::fs::write(host.srv_path().join("questions"), format!("{NAME} A\n"))?;
+    let _served = host.spawn(["unbound", "-d", "-c", "/srv/unbound.conf"])?;
+    let servers = [("ours", "10.43.0.10"), ("unbound", "127.0.0.1")];
+    for (name, at) in servers {
+        cluster.wait(&format!("an answer of {name}"), || {
+            Ok(host.ok(["dig", "+short", &format!("@{at}"), NAME])?.trim() == "10.43.0.1")
+        })?;
+    }
+    let ask = |at| format!("dnsperf -s {at} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'");
+    in_turns(host, "DNS, queries a second", servers.map(|(name, at)| (name, ask(at))))
+}
+
+fn moves(cluster: &Cluster) -> Result<(), BenchError> {
+    let (hosts, first) = (cluster.bed.hosts(), cluster.host(0));
+    first.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
+    let mut web = super::start::deployment(&cluster.image, "web", 3);
+    web["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["httpd", "-f"]);
+    cluster.api(0).post(super::start::DEPLOYMENTS, &web)?;
+    expose(cluster, "web", "LoadBalancer", 80)?;
+    let answers =
+        || Ok(cluster.bed.outside().connect((BALANCER, 80).into(), Duration::from_millis(20)).is_ok());
+    let holds = |host: &&Host| {
+        host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|said| !said.is_empty())
+    };
+    let mut times = Vec::new();
+    for _ in 0..ROUNDS {
+        cluster.wait("one holder that answers", || {
+            Ok(hosts.iter().filter(holds).count() == 1 && cluster.running("web")? == 3 && answers()?)
+        })?;
+        let holder = hosts.iter().find(holds).unwrap_or(first).name();
+        let others: Vec<_> =
+            hosts.iter().map(Host::name).filter(|name| *name != holder).chain(["outside"]).collect();
+        cluster.bed.partition(&[&[holder], &others])?;
+        let began = clock::now();
+        cluster.wait("an answer of the next holder", answers)?;
+        times.push(began.elapsed().as_secs_f64() * 1000.0);
+        cluster.bed.heal()?;
+        // Until all have heard of each other again.
+        std::thread::sleep(Duration::from_secs(5));
+    }
+    println!("load balancer's holder cut off to a client answered: {}", spread(times));
+    first.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
+    cluster.remove("web")
+}
+
+/// Without an agent, in a network namespace of its own.
+async fn rules() -> io::Result<()> {
+    let own = namespace::new_network()?;
+    namespace::ip(&own, "link set lo up\nlink add eth0 up type veth\naddress add 192.0.2.1/24 dev eth0\n")
+        .map_err(io::Error::other)?;
+    let netns = Some(format!("/proc/{}/fd/{}", std::process::id(), own.as_raw_fd()).into());
+    let mut fabric = Fabric::open(FabricConfig { netns }).await.map_err(io::Error::other)?;
+    let mut pass = async |count, first| {
+        let desired = Arc::new(services(count, first).ok_or(io::ErrorKind::InvalidInput)?);
+        let began = clock::now();
+        match fabric.reconcile(desired).await.failures.first() {
+            None => Ok(began.elapsed().as_secs_f64() * 1000.0),
+            Some(failure) => Err(io::Error::other(format!("{failure:?}"))),
+        }
+    };
+    let (mut all, mut one) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        pass(0, 1).await?;
+        all.push(pass(10_000, 1).await?);
+        for first in 2..5 {
+            one.push(pass(10_000, first).await?);
+        }
+    }
+    println!("10,000 services programmed: {}\none of them changed: {}", spread(all), spread(one));
+    Ok(())
+}
+
+/// Services of three endpoints; the address of the very first ends in `first`.
+fn services(count: u16, first: u8) -> Option<Desired> {
+    let service = |n: u16| {
+        let [high, low] = n.to_be_bytes();
+        let end = |last| Endpoint { address: Ipv4Addr::new(10, 42, 9, last), port: 8080 };
+        let endpoints = [if n == 0 { first } else { 1 }, 100, 200].map(end).into();
+        let port =
+            ServicePort { protocol: Protocol::Tcp, port: 80, node_port: None, local: Vec::new(), endpoints };
+        Service {
+            id: format!("default/s{n:05}").as_str().into(),
+            vip: Ipv4Addr::new(10, 43, 10 + high, low),
+            ports: vec![port],
+            traffic: Default::default(),
+        }
+    };
+    let overlay = Ipv4Addr::new(10, 42, 0, 0);
+    let (cidr, block) = (Ipv4Net::new(overlay, 16).ok()?, Ipv4Net::new(overlay, 24).ok()?);
+    Some(Desired {
+        node: LocalNode { name: "alone".into(), underlay: [192, 0, 2, 1].into() },
+        networks: vec![Network { id: NetworkId(0), name: "default".into(), cidr, vni: 1, block, overlay }],
+        peers: Vec::new(),
+        pods: Vec::new(),
+        services: (0..count).map(service).collect(),
+        service_cidr: Ipv4Net::new(Ipv4Addr::new(10, 43, 0, 0), 16).ok()?,
+        node_port_addresses: Default::default(),
+        dead_blocks: Default::default(),
+        dns: None,
+    })
+}
+
+fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Value, BenchError> {
+    let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": port}]});
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec});
+    Ok(cluster.api(0).post(&format!("{OBJECTS}/services"), &service)?)
+}
+
+/// Prints the medians of the rates that two named commands print, and their ratio.
+fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
+    let mut rates = [Vec::new(), Vec::new()];
+    for which in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
+        rates[which].push(number(host, &sides[which].1)?);
+    }
+    let [one, other] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
+    println!("{what}: {} {one:.0}, {} {other:.0}, ratio {:.2}", sides[0].0, sides[1].0, one / other);
+    Ok(())
+}
+
+fn number(host: &Host, line: &str) -> Result<f64, BenchError> {
+    let said = host.run(["sh", "-c", line])?;
+    Ok(said
+        .stdout
+        .trim()
+        .parse()
+        .map_err(|_| io::Error::other(format!("no figure from {line}: {}", said.stderr)))?)
+}

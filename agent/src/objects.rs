@@ -191,6 +191,11 @@ impl Objects {
                 }
                 // The namespace is gone, or an address was taken meanwhile: look again, with a newer view.
                 Err(TransactError::CompareFailed { .. }) => {
+                    // Many who want the same spread out.
+                    tokio::time::sleep(std::time::Duration::from_millis(
+                        clock::random_u64() % (16 << attempt),
+                    ))
+                    .await;
                     self.view(Freshness::Linearizable).await?;
                 }
                 Err(error) => return Err(write_error(error)),

@@ -9,6 +9,8 @@ use crate::prefix::Ipv4Net;
 
 /// The annotation by which a pod, a service or a namespace names its network.
 pub const NETWORK: &str = "skein.dev/network";
+/// The annotation in which the cluster keeps the network of a service's pods.
+pub const FOUND_IN: &str = "skein.dev/network-of-pods";
 /// Further names of a pod in its network, with commas between them.
 pub const ALIASES: &str = "skein.dev/network-aliases";
 /// The network of all that names none.

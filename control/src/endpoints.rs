@@ -3,6 +3,7 @@
 //! Decides which pods are endpoints (all that have an address and have not ended), which of them are ready for connections, on which
 //! ports, in how many slices. Must not touch slices that others manage, nor write what says nothing new.
 
+pub mod home;
 pub mod objects;
 
 use std::collections::BTreeMap;

@@ -187,7 +187,9 @@ impl Control {
                 vec![api_service::reconcile(&cx, view, key), endpoints::objects::reconcile(&cx, key)]
             }
             Work::Endpoints(key) => {
-                vec![endpoints::reconcile(&cx, key), endpoints::objects::reconcile(&cx, key)]
+                [endpoints::reconcile, endpoints::objects::reconcile, endpoints::home::reconcile]
+                    .map(|decide| decide(&cx, key))
+                    .into()
             }
             Work::DisruptionBudget(key) => vec![disruption_budget::reconcile(&cx, key)],
             Work::Namespace(name) if cx.is_open(name) => vec![basics::of_namespace(&cx, name)],

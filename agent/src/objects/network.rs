@@ -102,9 +102,15 @@ pub fn allocate_pool(
     old: Option<&Object>,
     pool: &Object,
     view: &View,
+    needed: &[Ipv4Addr],
 ) -> Result<TransactionBuilder, ApiError> {
-    let (taken, had) =
+    let (mut taken, had) =
         (taken(view, pool.name()), old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>());
+    taken.extend(
+        needed.iter().map(|address| {
+            (*address..=*address, format!("{address}, a router or name server of this machine"))
+        }),
+    );
     let mut new = balancer::ranges(pool).filter(|range| !had.contains(range));
     match new.find_map(|range| taken.iter().find(|(other, _)| overlap(&range, other))) {
         Some((_, whose)) => Err(refused(
@@ -114,6 +120,15 @@ pub fn allocate_pool(
         )),
         None => turn(view),
     }
+}
+
+/// The routers and name servers that this machine uses.
+pub fn own_servers() -> Vec<Ipv4Addr> {
+    let [routes, resolvers] =
+        ["/proc/net/route", "/etc/resolv.conf"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    let routers = routes.lines().filter_map(|line| u32::from_str_radix(line.split('\t').nth(2)?, 16).ok());
+    let resolvers = resolvers.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok());
+    routers.filter(|router| *router != 0).map(|router| router.to_ne_bytes().into()).chain(resolvers).collect()
 }
 
 /// The pods that are in a network, or would be when they start again.

@@ -71,7 +71,7 @@ static RULES: [Rules; 17] = [
     },
     Rules {
         kind: "AddressPool",
-        allocate: |old, new, view, _| network::allocate_pool(old, new, view),
+        allocate: |old, new, view, _| network::allocate_pool(old, new, view, &network::own_servers()),
         users: network::users_of_pool,
         ..BASE
     },

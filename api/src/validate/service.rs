@@ -53,6 +53,16 @@ fn traffic(service: &Object, causes: &mut Vec<Cause>) {
                    loadBalancerIP, after 'skein address-pool add ADDRESS'";
         causes.push(Cause::forbidden("spec.externalIPs", why));
     }
+    if spec["loadBalancerIP"]
+        .as_str()
+        .is_some_and(|text| !text.is_empty() && text.parse::<std::net::IpAddr>().is_err())
+    {
+        causes.push(Cause::invalid(
+            "spec.loadBalancerIP",
+            &spec["loadBalancerIP"],
+            "must be an address such as 192.0.2.100",
+        ));
+    }
     for (index, range) in service.list("/spec/loadBalancerSourceRanges").iter().enumerate() {
         let text = range.as_str().unwrap_or("").trim();
         // One of IPv6 lets nobody in here.

@@ -92,6 +92,7 @@ fn meaning(group: &str, verb: &str, id: &str) -> Option<Meaning> {
         | (_, "push", "name")
         | (_, "rmi", "names")
         | ("image", _, "names") => Names(&["images"]),
+        ("network", _, "names") | (_, _, "network") => Names(&["networks"]),
         ("volume", _, "names") => Names(&["persistentvolumeclaims"]),
         ("user", "passwd" | "rm", "name" | "names") => Names(&["users"]),
         ("skein", "inspect", "names") => Names(&["pods", "images"]),

@@ -28,6 +28,7 @@ const SUFFIX: usize = 5;
 
 /// The flags are docker's.
 #[derive(Debug, Clone, Default, Args)]
+#[command(disable_help_flag = true, arg = clap::Arg::new("help").long("help").help("Print help").action(clap::ArgAction::Help))]
 pub struct Run {
     /// Its name; else one is made of the image's.
     #[arg(long)]
@@ -94,7 +95,8 @@ pub struct Run {
     /// In place of the image's.
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
-    #[arg(long)]
+    /// What it calls itself.
+    #[arg(short, long)]
     hostname: Option<String>,
     #[arg(short, long)]
     label: Vec<String>,

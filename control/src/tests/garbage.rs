@@ -101,7 +101,7 @@ fn a_namespace_goes_when_its_content_is_gone() {
     let mut left: Vec<_> =
         view.prefix(b"", None).map(|entry| String::from_utf8_lossy(entry.key()).into_owned()).collect();
     left.retain(|key| !key.contains("classes/"));
-    assert_eq!(left, ["o/core/nodes/a"]);
+    assert_eq!(left, ["o/core/nodes/a", "o/skein.dev/networks/default"]);
 }
 
 #[test]

@@ -268,7 +268,9 @@ fn source(desired: &Desired) -> Vec<String> {
             "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst {NODE_PORTS} ip saddr != @node_addresses ip daddr != {cidrs} masquerade"
         ));
     }
-    rules.push(format!("ct status dnat ct original ip daddr @balanced ip daddr != {cidrs} masquerade"));
+    rules.push(format!(
+        r#"ct status dnat ct original ip daddr @balanced ip daddr != {cidrs} oifname != "lo" masquerade"#
+    ));
     for Network { id, cidr, overlay, .. } in &desired.networks {
         let link = LinkName::of_overlay(id.0);
         rules.push(format!(r#"oifname "{link}" ip saddr != {cidr} snat ip to {overlay}"#));

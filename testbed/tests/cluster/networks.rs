@@ -56,6 +56,9 @@ fn containers_know_those_of_their_network_and_no_others() {
             "machines reach all networks"
         );
     }
+    run(2, "stray", "-l app=db -h other");
+    world.until("the stray is named", || sh(world, 0, "skein events").contains("its pods in default get no"));
+    assert_eq!(fetch(world, "front", "data"), Some(format!("db {front}\n")), "the service stays");
     pods_are_in_the_network_of_their_namespace(world);
     lookups_go_on_without_the_agent(world);
     differences_are_named(world);

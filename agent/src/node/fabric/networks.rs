@@ -25,8 +25,8 @@ pub struct Networks {
 #[derive(Clone, PartialEq)]
 pub enum Wish {
     Named(String),
-    /// Nothing: the key of its namespace.
-    Silent(Key),
+    /// Nothing: where its pods have been, and the key of its namespace.
+    Silent(Option<String>, Key),
     /// It is the cluster's API, which all networks have.
     All,
 }
@@ -36,7 +36,10 @@ impl Wish {
         match network::named_by(service) {
             _ if (service.namespace(), service.name()) == ("default", "kubernetes") => Wish::All,
             Some(name) => Wish::Named(name.into()),
-            None => Wish::Silent(key("Namespace", service.namespace())),
+            None => Wish::Silent(
+                service.annotation(network::FOUND_IN).map(String::from),
+                key("Namespace", service.namespace()),
+            ),
         }
     }
 }
@@ -81,7 +84,7 @@ impl Networks {
     }
 
     /// The one that a service names, else that of its endpoints, else its namespace's. Of endpoints in several networks, those of the
-    /// namespace's count. None: there is no network of that name.
+    /// one that it was in count. None: there is no network of that name.
     pub fn of_service(
         &self,
         wish: &Wish,
@@ -91,7 +94,8 @@ impl Networks {
         let named = |name: &str| self.all().find(|network| network.name == name);
         let usual = match wish {
             Wish::Named(name) => return named(name),
-            Wish::Silent(namespace) => self.namespaces.get(namespace).map_or(DEFAULT, String::as_str),
+            Wish::Silent(Some(name), _) if named(name).is_some() => name,
+            Wish::Silent(_, namespace) => self.namespaces.get(namespace).map_or(DEFAULT, String::as_str),
             Wish::All => DEFAULT,
         };
         let addresses = ready.map(|address| (0, address)).chain(others.map(|address| (1, address)));

@@ -1,0 +1,47 @@
+//! Which network a service stays in while its pods come and go.
+//!
+//! Decides that it moves only when all its pods are elsewhere, and tells of pods that it selects and cannot lead to.
+
+use std::collections::BTreeSet;
+
+use api::network::{self, DEFAULT, FOUND_IN, Network};
+
+use crate::conditions::{self, Condition};
+use crate::key::ObjectKey;
+use crate::step::{Context, Step};
+
+const APART: &str = "PodsInOtherNetwork";
+
+pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
+    let mut step = Step::default();
+    let Some(known) = cx.known(key) else { return step };
+    let networks: Vec<Network> =
+        cx.world.of_kind("Network").filter_map(|(_, one)| Network::of(&one.object)).collect();
+    let slices = cx.world.controlled(known.object.uid(), "EndpointSlice");
+    let found = slices.flat_map(|(_, slice)| slice.object.list("/endpoints")).filter_map(|endpoint| {
+        let address = endpoint["addresses"][0].as_str()?.parse().ok()?;
+        Some(networks.iter().find(|network| network.cidr.contains(address))?.name.as_str())
+    });
+    let (found, mut service): (BTreeSet<&str>, _) = (found.collect(), known.object.clone());
+    let before = known.object.annotation(FOUND_IN).unwrap_or(DEFAULT);
+    let now = found.get(before).or(found.first()).copied().unwrap_or(before);
+    if now != before {
+        service.set_annotation(FOUND_IN, now);
+    }
+    let home = network::named_by(&known.object).unwrap_or(now);
+    match found.iter().find(|name| **name != home) {
+        Some(other) => {
+            let message = format!("It is in network {home}: its pods in {other} get no connections");
+            conditions::set(
+                &mut service,
+                &Condition { name: APART, status: "True", reason: APART, message: &message },
+                &cx.time(),
+            );
+            step.warn((known.kind, &known.object), APART, message);
+        }
+        None if conditions::get(&service, APART).is_some() => conditions::remove(&mut service, APART),
+        None => {}
+    }
+    step.put_changed(key, known, service);
+    step
+}

@@ -2,6 +2,7 @@
 //!
 //! Decides its capacity and conditions. It writes only its own Node, and only when something in it changes: there is no heartbeat.
 
+pub(crate) mod build;
 pub(crate) mod disks;
 pub(crate) mod dns;
 pub(crate) mod fabric;

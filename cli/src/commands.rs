@@ -7,6 +7,7 @@ mod agent;
 mod answers;
 mod apply;
 mod auth;
+mod build;
 mod change;
 mod cluster;
 pub mod completion;
@@ -98,7 +99,9 @@ enum Command {
     /// Create or change objects from files.
     #[command(after_help = "Example: skein apply -f web.yaml")]
     Apply(apply::Apply),
-    /// Show what 'skein apply' would change; the exit code is 1 if anything, 2 after an error.
+    /// List the files that a container has changed, or with -f what 'skein apply' would change.
+    ///
+    /// With -f the exit code is 1 if anything would change. After an error it is 2.
     #[command(after_help = "Example: skein diff -f web.yaml")]
     Diff(diff::Diff),
     /// List the fields of a kind, with their types and defaults.
@@ -210,6 +213,15 @@ enum Command {
     /// Images of the cluster.
     #[command(subcommand)]
     Image(image::Image),
+    /// Build an image of a Dockerfile.
+    #[command(after_help = "Example: skein build -t web:1 .")]
+    Build(Box<build::Build>),
+    /// Builds and their cache.
+    #[command(subcommand, alias = "buildx")]
+    Builder(build::Builder),
+    /// Make an image of what a container has changed.
+    #[command(after_help = "Example: skein commit web web:2")]
+    Commit(containers::Commit),
     /// Get images from their registries.
     Pull(images::Pull),
     /// Give an image to the registry that its name names.
@@ -332,6 +344,9 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Repository(repository) => repository.run(&client).await?,
         Command::Registry(registry) => registry.run(&client).await?,
         Command::Image(image) => image.run(&client).await?,
+        Command::Build(build) => build.run(&client).await?,
+        Command::Builder(builder) => builder.run(&client).await?,
+        Command::Commit(commit) => commit.run(&client).await?,
         Command::Pull(pull) => pull.run(&client).await?,
         Command::Push(push) => push.run(&client).await?,
         Command::Login(login) => login.run(&client).await?,

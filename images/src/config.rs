@@ -70,7 +70,7 @@ impl ImageConfig {
 const REAL_TIME: (i32, i32) = (34, 64);
 
 /// `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.
-fn parse_signal(text: &str) -> Option<i32> {
+pub(crate) fn parse_signal(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);
     }

@@ -5,6 +5,7 @@
 
 use serde_json::json;
 
+use crate::build::{Draft, Recipe, Wish};
 use crate::distribution::Document;
 use crate::layer::{decompress, unpack_at_most};
 use crate::manifest::{Index, Manifest, OCI_MANIFEST, go_architecture};
@@ -21,7 +22,24 @@ pub const TARGETS: &[Target] = &[
     ("image-config", configs, check_config),
     ("image-archive", archives, check_archive),
     ("image-layer", layers, check_layer),
+    ("dockerfile", dockerfiles, check_dockerfile),
 ];
+
+fn dockerfiles() -> Vec<Vec<u8>> {
+    let texts = [
+        "# escape=\\\nARG V=1.2\nFROM a:${V%.*} AS b\nRUN --mount=from=c cat <<-'E' \\\n x\n\ty\nE\nFROM b\nCOPY --from=0 a b",
+        "ENV A=\"é ${B:-c}\" D='e'\nLABEL a ${A//?/x}\nEXPOSE 1-3/udp\nHEALTHCHECK --timeout=3s CMD [\"a\"]\nONBUILD RUN a",
+    ];
+    texts.map(Vec::from).into()
+}
+
+fn check_dockerfile(bytes: &[u8]) -> Result<bool, String> {
+    let wish = Wish { dockerfile: String::from_utf8_lossy(bytes).into(), ..Wish::default() };
+    match Recipe::of(&wish) {
+        Err(error) if error.line > wish.dockerfile.lines().count() => Err(format!("no such line: {error:?}")),
+        recipe => Ok(Draft::default().change(&wish.dockerfile).is_ok() || recipe.is_ok()),
+    }
+}
 
 /// A digest for documents.
 fn digest() -> Digest {

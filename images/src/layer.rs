@@ -7,12 +7,15 @@
 //! an entry's long name or attributes claim to be: they are bounded.
 
 mod below;
+pub(crate) mod changes;
 pub(crate) mod fill;
 mod make;
 mod meta;
+pub(crate) mod pack;
 mod pax;
 mod sparse;
 mod tree;
+pub(crate) mod view;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{OsStr, OsString};

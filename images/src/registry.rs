@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 
 use crate::manifest::{self, Descriptor, Index};
 use crate::{Digest, Manifest, ManifestError};
+pub use http::download;
 use http::{Http, Payload};
 pub use keys::Key;
 use places::{Place, places};

@@ -5,6 +5,7 @@
 
 pub(crate) mod archive;
 mod blob;
+mod made;
 mod save;
 mod unpack;
 mod upload;
@@ -21,7 +22,9 @@ use crate::manifest::ManifestError;
 use crate::{Digest, ImageConfig, Manifest, files, manifest};
 pub use archive::{ArchiveError, Loaded};
 pub use blob::{Ingest, PutError};
+pub use made::Layer;
 pub use save::{Saved, Saving};
+pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;
 pub use upload::Upload;
 

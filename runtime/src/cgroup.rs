@@ -23,6 +23,8 @@ const KILL_PAUSE: Duration = Duration::from_millis(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
+    #[error("the container cannot be paused: a process of it hangs in the kernel")]
+    Restless,
     #[error("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup")]
     NotMounted,
     #[error("the cgroup parent {0:?} must be an absolute path of plain names such as /skein")]
@@ -174,6 +176,28 @@ impl Cgroups {
         for directory in self.directories(&self.parent) {
             let _ = fs::remove_dir(directory);
         }
+    }
+
+    /// Pauses a container, and returns once all its processes stand still; or lets it go on.
+    pub fn freeze(&self, uid: &PodUid, name: &ContainerName, frozen: bool) -> Result<(), CgroupError> {
+        let (file, words, state, still) = match self.unified {
+            true => ("cgroup.freeze", ["0", "1"], "cgroup.events", "frozen 1"),
+            false => ("freezer.state", ["THAWED", "FROZEN"], "freezer.state", "FROZEN"),
+        };
+        let path = self.container(uid, name);
+        let Some(directory) = self.directories(&path).find(|directory| directory.join(file).exists()) else {
+            return Ok(());
+        };
+        for _ in 0..KILL_ROUNDS {
+            write(&directory.join(file), words[usize::from(frozen)])?;
+            if !frozen
+                || std::fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still))
+            {
+                return Ok(());
+            }
+            std::thread::sleep(KILL_PAUSE);
+        }
+        Err(CgroupError::Restless)
     }
 
     fn kill(&self, path: &str) -> Result<(), CgroupError> {

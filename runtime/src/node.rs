@@ -6,6 +6,7 @@
 
 mod adopt;
 mod attach;
+mod changes;
 mod client;
 mod container;
 mod dial;

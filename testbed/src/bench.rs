@@ -2,6 +2,7 @@
 //!
 //! Decides what is measured and how (docs/benchmarks.md). It must not judge: figures go out, people compare them in one run.
 
+mod builds;
 mod containers;
 mod failure;
 mod idle;
@@ -20,8 +21,8 @@ use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
 /// Measured in this order; `crowd` only when named.
-const KNOWN: [&str; 10] =
-    ["run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "network", "crowd"];
+const KNOWN: [&str; 11] =
+    ["build", "run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "network", "crowd"];
 
 /// What can be named, for people.
 pub const PARTS: &str = "\
@@ -29,6 +30,7 @@ Parts:
   start      a Deployment of one replica, from apply to Running
   scale      1 to 30 replicas over three hosts
   run        'run --rm' of true, and fifty containers on one host, beside podman
+  build      a Dockerfile without cache, after a change and unchanged, beside buildah
   registry   a push and a pull of 200 MB, beside docker-registry
   idle       memory, CPU and store writes of an agent at rest
   busy       false deaths while both cores are busy for two minutes
@@ -262,6 +264,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         match name {
             "start" => start::one(&cluster)?,
             "scale" => start::scale(&cluster)?,
+            "build" => builds::beside_buildah(&cluster, &config.archive)?,
             "run" => {
                 containers::beside_podman(&cluster, &config.archive)?;
                 // Podman's rules and mounts are not to weigh on other figures.

@@ -72,6 +72,7 @@ pub fn archive_of(layer: &[u8], name: &str) -> io::Result<Vec<u8>> {
     let config = json!({
         "architecture": "amd64", "os": "linux", "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", digest(layer))]},
+        "history": [{"created_by": "testbed"}],
     })
     .to_string();
     let manifest = json!({

@@ -7,6 +7,8 @@ mod alone;
 mod api;
 #[path = "cluster/applications.rs"]
 mod applications;
+#[path = "cluster/builds.rs"]
+mod builds;
 #[path = "cluster/commands.rs"]
 mod commands;
 #[path = "cluster/containers.rs"]

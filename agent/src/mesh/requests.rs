@@ -18,6 +18,7 @@ use crate::members::join;
 use crate::members::{duplicate_members, membership};
 use crate::mesh::wire::{self, Forwarded, Found, Request, Response, SessionWish, Settled};
 use crate::mesh::{Class, Incoming};
+use crate::node::build::commit;
 use crate::node::fabric::leaving;
 use crate::node::images::parse_digest;
 use crate::recovery::consistency;
@@ -124,6 +125,8 @@ async fn answer(
         Request::CheckNetwork { revision } => {
             Response::Differences(skein_api::network::here(&cluster, revision).await)
         }
+        Request::Changes { uid, container } => commit::changes(&cluster, &uid, &container).await,
+        Request::Commit(wish) => commit::commit(&cluster, &wish).await,
         Request::Marks => consistency::own(&cluster).await,
         Request::NetworkFollows { revision } => leaving::answer(&cluster, revision).await,
         Request::Replace { signing_request, life, place, why } => {

@@ -92,6 +92,10 @@ pub enum Request {
     MachineUsage,
     /// Where does your kernel differ from the state of this revision? From cluster version 4 on.
     CheckNetwork { revision: u64 },
+    /// What has a container of this node changed of its files? From cluster version 4 on.
+    Changes { uid: String, container: String },
+    /// Make an image of one (a `node::build::commit::Wish`, JSON). From cluster version 4 on.
+    Commit(Vec<u8>),
 }
 
 /// What a client wants of a container.
@@ -214,6 +218,8 @@ pub enum Response {
     Usage(Vec<u8>),
     /// For people, one line each.
     Differences(Vec<String>),
+    /// The new image's id.
+    Committed(String),
 }
 
 /// Sent before a `JoinRequest` by a machine that speaks the second version of the protocol: the cluster versions its binary supports.

@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::context::MemberContext;
+use crate::node::build::cache;
 use crate::node::images;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::events::Report;
@@ -30,6 +31,8 @@ pub const TAINT: &str = "node.kubernetes.io/disk-pressure";
 const LOOK: Duration = Duration::from_secs(5);
 /// Looks between two collections of garbage while there is too little room.
 const COLLECT: u32 = 12;
+/// The same while there is enough: a day.
+const COLLECT_AT_EASE: u32 = 17_280;
 /// What came later may belong to an image that is still being loaded.
 const YOUNGEST_GARBAGE: Duration = Duration::from_secs(3600);
 /// A tenth of a disk is to be free, as kubelet has it; of a big one so many bytes are enough.
@@ -43,7 +46,7 @@ pub fn watch(cluster: Arc<MemberContext>) -> watch::Receiver<Option<String>> {
     let (sender, receiver) = watch::channel(None);
     clock::spawn(async move {
         let (mut waiting, mut looks) = (BTreeMap::new(), 0u32);
-        loop {
+        for round in 1u32.. {
             cluster.images.shelves.uploads.give_up(clock::millis());
             let (data, before) = (cluster.config.data.clone(), sender.borrow().clone());
             // A disk that hangs says nothing new.
@@ -54,10 +57,11 @@ pub fn watch(cluster: Arc<MemberContext>) -> watch::Receiver<Option<String>> {
             let why =
                 sender.borrow().clone().or_else(|| full.borrow().then(|| "the store's disk is full".into()));
             match why {
+                None if round.is_multiple_of(COLLECT_AT_EASE) => collect(&cluster, true).await,
                 None => (waiting, looks) = (BTreeMap::new(), 0),
                 Some(why) => {
                     if looks.is_multiple_of(COLLECT) {
-                        collect(&cluster).await;
+                        collect(&cluster, false).await;
                     }
                     looks += 1;
                     waiting = relieve(&cluster, &waiting, &why).await;
@@ -93,7 +97,8 @@ fn too_little(all: u64, free: u64, enough: u64, was_short: bool) -> bool {
 }
 
 /// Throws away images that are no more in the cluster.
-async fn collect(cluster: &MemberContext) {
+pub async fn collect(cluster: &MemberContext, keeps_build_cache: bool) {
+    let Ok(_alone) = cluster.images.building.try_write() else { return };
     // Of a state that is not known to be whole everything would look like garbage.
     let Ok(view) = cluster.objects.view(Freshness::Linearizable).await else { return };
     let prefix = keys::prefix(images::images(), None);
@@ -101,7 +106,12 @@ async fn collect(cluster: &MemberContext) {
     let live = records.map(|entry| images::digests(&decode_object(entry).ok()?)).collect::<Option<Vec<_>>>();
     let Some(live) = live else { return };
     let pushed = cluster.images.shelves.uploads.needed();
-    let live = live.into_iter().flatten().chain(pushed).collect();
+    let cached = cache::blobs(&view).into_iter().filter(|_| keeps_build_cache);
+    let live = live.into_iter().flatten().chain(pushed).chain(cached).collect();
+    if !keeps_build_cache {
+        let directories = cluster.config.data.join(cache::DIRECTORIES);
+        let _ = clock::blocking(move || ::images::files::remove_tree(&directories)).await;
+    }
     match cluster.runtime.collect_garbage(live, YOUNGEST_GARBAGE).await {
         Ok(gone) if gone.blobs.is_empty() && gone.layers.is_empty() => {}
         Ok(gone) => {

@@ -183,6 +183,14 @@ fn with_id(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>,
     }
 }
 
+/// Whether it was built here under a plain name such as `web`. What Docker Hub has under that name is somebody else's.
+pub fn is_homemade(image: &Object) -> bool {
+    let is_plain = ["docker.io/library/", "localhost/"]
+        .iter()
+        .any(|start| image.text("/spec/reference").starts_with(start));
+    is_plain && image.0["spec"]["built"] == true
+}
+
 /// Whether this is the digest of the image or of the index that it came with.
 fn has_digest(image: &Object, digest: &str) -> bool {
     [image.text("/spec/digest"), image.text("/spec/index")].contains(&digest)
@@ -225,12 +233,22 @@ pub struct Images {
     fetching: std::sync::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
     pulls: pulls::Pulls,
     pub shelves: shelf::Shelves,
+    pub sums: images::build::Sums,
+    /// Held by builds, whose blobs no record names yet; and alone by who collects garbage.
+    pub building: tokio::sync::RwLock<()>,
 }
 
 impl Images {
     pub fn new(store: Arc<ImageStore>) -> Images {
         let shelves = shelf::Shelves::new(store.clone());
-        Images { store, fetching: Default::default(), pulls: pulls::Pulls::default(), shelves }
+        Images {
+            store,
+            fetching: Default::default(),
+            pulls: pulls::Pulls::default(),
+            shelves,
+            sums: Default::default(),
+            building: Default::default(),
+        }
     }
 }
 

@@ -44,6 +44,13 @@ impl Wakes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
 
+    /// The pod of a build's step has no task.
+    fn wake(&self, uid: &PodUid) {
+        if let Some(notify) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(uid) {
+            notify.notify_one();
+        }
+    }
+
     fn wake_all(&self) {
         for notify in self.0.lock().unwrap_or_else(PoisonError::into_inner).values() {
             notify.notify_one();
@@ -74,7 +81,7 @@ pub async fn run(cluster: Arc<MemberContext>, mut events: Events) {
     loop {
         tokio::select! {
             event = events.recv() => match event {
-                Some(Event::ContainerExited { uid, .. } | Event::ShimLost { uid }) => wakes.of(&uid).notify_one(),
+                Some(Event::ContainerExited { uid, .. } | Event::ShimLost { uid }) => wakes.wake(&uid),
                 None => return,
             },
             _ = shutdown.changed() => wakes.wake_all(),

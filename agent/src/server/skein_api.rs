@@ -2,6 +2,7 @@
 //!
 //! Decides the forms of these answers; the work is done elsewhere.
 
+mod build;
 pub(crate) mod containers;
 mod images;
 pub(crate) mod machine_usage;
@@ -47,9 +48,14 @@ pub async fn answer(
         (Method::GET, ["kubeconfig"]) if user.local => kubeconfig(cluster).await,
         (Method::POST, ["recovery-key"]) if user.local => upkeep::recovery_key(cluster).await,
         (Method::POST, ["unlock"]) if user.local => upkeep::unlock(cluster, request).await,
-        (_, ["kubeconfig" | "recovery-key" | "unlock"]) => Err(ApiError::BadRequest(
-            "this is for root on a member only, by the agent's socket: run it with 'skein' there".into(),
-        )),
+        // A build reads a directory of this machine.
+        (Method::POST, ["build"]) if user.local => build::run(cluster, request).await,
+        (Method::POST, ["build-plan"]) if user.local => build::plan(&query, request).await,
+        (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan"]) => {
+            Err(ApiError::BadRequest(
+                "this is for root on a member only, by the agent's socket: run it with 'skein' there".into(),
+            ))
+        }
         (_, ["images", verb @ ..]) => images::answer(cluster, verb, &query, request).await,
         (Method::GET, ["registry"]) => {
             let machines = [DNS.local, DNS.fallback].map(|address| address.to_string());
@@ -65,6 +71,13 @@ pub async fn answer(
         }
         (Method::GET, ["containers", namespace, name, "usage"]) => {
             containers::usage(cluster, namespace, name, query.get("container")).await
+        }
+        (Method::DELETE, ["build-cache"]) => build::prune(cluster).await,
+        (Method::GET, ["containers", namespace, name, "changes"]) => {
+            build::changes(cluster, namespace, name, query.get("container")).await
+        }
+        (Method::POST, ["containers", namespace, name, "commit"]) => {
+            build::commit(cluster, namespace, name, request).await
         }
         (Method::POST, ["containers", namespace, name, verb]) => {
             containers::answer(cluster, namespace, name, verb, &query).await

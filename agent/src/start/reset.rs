@@ -61,6 +61,7 @@ pub async fn reset(config: &Config) -> Result<(), ResetError> {
         "blobs",
         "layers",
         "staging",
+        crate::node::build::cache::DIRECTORIES,
         "pods",
         "uploads",
     ];

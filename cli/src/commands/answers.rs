@@ -31,22 +31,17 @@ const MACHINES: Answer = Instead("'skein node ls' lists the machines");
 const STATUS: Answer = Instead("'skein cluster status' shows the cluster and its machines");
 const BACKUP: Answer = Instead("'skein cluster backup FILE' writes the whole state to a file");
 const SERVICES: Answer = Instead("'skein get deployments,services' lists what runs and how it is reached");
-const BUILD: Answer =
-    Meanwhile("build with docker or podman, then 'docker save IMAGE | skein load' gives it to the cluster");
+const IMPORT: Answer = Instead(
+    "'skein build -t NAME .' makes an image of a Dockerfile with the lines FROM scratch and ADD files.tar /",
+);
 const UNCHANGED: Answer =
     Instead("a container stays as it was made: 'skein rm -f NAME', then 'skein run IMAGE' makes it anew");
 
 /// Of several rows that fit, the one with most words counts.
 const TABLE: &[(&str, Answer)] = &[
     // docker
-    ("build", BUILD),
-    ("builder", BUILD),
-    ("buildx", BUILD),
-    ("image build", BUILD),
-    ("commit", BUILD),
-    ("container commit", BUILD),
-    ("import", BUILD),
-    ("image import", BUILD),
+    ("import", IMPORT),
+    ("image import", IMPORT),
     ("export", Meanwhile("'skein cp NAME:/ DIRECTORY' copies a container's files")),
     ("compose", COMPOSE),
     ("up", COMPOSE),

@@ -2,6 +2,7 @@
 //!
 //! Decides what each waits for. What the verbs do is the agents' matter.
 
+mod commit;
 pub mod filters;
 mod inspect;
 mod list;
@@ -21,6 +22,7 @@ use super::run::{Run, Standing, Standings, is_container, is_lost, machine, stand
 use super::{CommandError, cp, exec, logs, pods, words};
 use crate::client::{Client, escape};
 use crate::output;
+pub use commit::{Commit, diff};
 pub use inspect::{Inspect, labels, show};
 pub use list::Ps;
 pub use prune::{Prune, System};
@@ -281,6 +283,10 @@ impl Rm {
 
 #[derive(Debug, Subcommand)]
 pub enum Container {
+    /// Make an image of what it has changed.
+    Commit(Commit),
+    /// List the files that it has added, changed and deleted.
+    Diff(Named),
     /// List containers.
     #[command(visible_alias = "list", visible_alias = "ps")]
     Ls(Ps),
@@ -328,6 +334,12 @@ impl Container {
             Container::Attach(attach) => return attach.run(client).await,
             Container::Logs(logs) => logs.run(client).await?,
             Container::Cp(cp) => cp.run(client).await?,
+            Container::Commit(commit) => commit.run(client).await?,
+            Container::Diff(named) => {
+                for name in &named.containers {
+                    diff(client, &named.namespace, name).await?;
+                }
+            }
             Container::Stop(stop) => stop.run(client).await?,
             Container::Start(start) => return start.run(client).await,
             Container::Restart(stop) => stop.restart(client).await?,

@@ -23,8 +23,8 @@ const FAILED: u8 = 2;
 pub struct Diff {
     #[command(flatten)]
     files: Files,
-    /// More files; what a shell makes of 'skein diff -f *.yaml'.
-    #[arg(value_name = "FILE")]
+    /// A container; behind -f more files, which a shell makes of 'skein diff -f *.yaml'.
+    #[arg(value_name = "CONTAINER")]
     more: Vec<PathBuf>,
     #[command(flatten)]
     scope: Scope,
@@ -37,10 +37,12 @@ impl Diff {
 
     async fn compare(self, client: &Client) -> Result<u8, CommandError> {
         if !self.files.are_named() {
-            return Err(CommandError::Usage(
-                "'skein diff -f FILE' compares manifests with the cluster. What a container has changed is not listed yet: \
-                 'skein cp NAME:PATH DIRECTORY' copies its files".into(),
-            ));
+            let name = self.more.first().filter(|_| self.more.len() == 1).and_then(|name| name.to_str());
+            let is_file = |name: &str| [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
+            let usage = "'skein diff CONTAINER' lists the files that one has changed; 'skein diff -f FILE' compares manifests with the cluster";
+            let name = name.filter(|name| !is_file(name)).ok_or(CommandError::Usage(usage.into()))?;
+            super::containers::diff(client, &self.scope.namespace, name).await?;
+            return Ok(0);
         }
         let (mut applier, mut worst) = (Applier::dry(), 0);
         for object in self.files.objects(&self.more, "diff", &self.scope)? {

@@ -9,6 +9,8 @@ use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
 pub enum Image {
+    /// Build an image of a Dockerfile.
+    Build(Box<super::build::Build>),
     /// Load images from an archive; they are known to all machines afterwards.
     Load(images::Load),
     /// Write images into an archive.
@@ -42,6 +44,7 @@ impl Image {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Image::Load(load) => load.run_with_holders(client).await,
+            Image::Build(build) => build.run(client).await,
             Image::Save(save) => save.run(client).await,
             Image::Pull(pull) => pull.run(client).await,
             Image::Push(push) => push.run(client).await,

@@ -60,12 +60,19 @@ impl Tag {
     }
 }
 
-/// Sees to it that the cluster has an image before a container needs it, with the logins of whoever types.
-pub async fn ready(client: &Client, name: &str, when: &str) -> Result<(), CommandError> {
-    let reference = full(name)?;
-    let wanted = reference.to_string();
+/// Sees to it that the cluster has an image before a container needs it, with the logins of whoever types. Answers what a pod calls
+/// it, which is another name only for an id.
+pub async fn ready(client: &Client, name: &str, when: &str) -> Result<String, CommandError> {
     let list = client.get(&words::kind("images")?.path(None)).await?;
     let mut images = list["items"].as_array().into_iter().flatten();
+    let id = format!("sha256:{}", name.trim_start_matches("sha256:"));
+    if let Some(image) =
+        images.clone().find(|image| name.len() >= 12 && text(image, "/spec/digest").starts_with(&id))
+    {
+        return Ok(format!("{}@{}", familiar(text(image, "/spec/reference")).0, text(image, "/spec/digest")));
+    }
+    let reference = full(name)?;
+    let wanted = reference.to_string();
     let is_there = images.any(|image| {
         let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
         text(image, "/spec/reference") == wanted
@@ -73,7 +80,7 @@ pub async fn ready(client: &Client, name: &str, when: &str) -> Result<(), Comman
     });
     match when {
         "always" => {}
-        _ if is_there => return Ok(()),
+        _ if is_there => return Ok(name.into()),
         "never" => {
             return Err(CommandError::Usage(format!(
                 "the cluster has no image {name}: 'skein pull {name}' gets it"
@@ -81,7 +88,7 @@ pub async fn ready(client: &Client, name: &str, when: &str) -> Result<(), Comman
         }
         _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
     }
-    transfer::Pull::silently(client, name).await
+    transfer::Pull::silently(client, name).await.map(|()| name.into())
 }
 
 /// An error of the agent, which may be that it has no image of a name.

@@ -180,7 +180,7 @@ impl Run {
         };
         let (mut pod, named) = pod::pod(self, &around).map_err(usage)?;
         super::network::place(client, &mut pod, self.network.as_deref(), &self.network_alias).await?;
-        images::ready(client, self.image(), &self.pull).await?;
+        pod["spec"]["containers"][0]["image"] = json!(images::ready(client, self.image(), &self.pull).await?);
         machine::publish(client, self, &mut pod).await?;
         for volume in named {
             super::volume::ready(client, &self.namespace, &volume, node).await?;

@@ -23,7 +23,7 @@ use super::meta::Meta;
 use crate::inroot::open_real;
 
 /// As the kernel has it.
-const LINKS_MAX: usize = 40;
+pub(super) const LINKS_MAX: usize = 40;
 
 pub(super) struct Tree<'a> {
     root: OwnedFd,

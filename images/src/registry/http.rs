@@ -66,6 +66,21 @@ pub enum Payload<'a> {
     },
 }
 
+/// Writes what a URL has into a file, by the same ways as images come.
+pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
+    let http = Http::new(&[], false).map_err(io::Error::other)?;
+    let answer =
+        http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await.map_err(io::Error::other)?;
+    if !answer.status().is_success() {
+        return Err(io::Error::other(format!("the server says {}", answer.status())));
+    }
+    let mut body = Paced::new(answer.into_body(), url);
+    while let Some(piece) = body.piece().await.map_err(io::Error::other)? {
+        io::Write::write_all(to, &piece)?;
+    }
+    Ok(())
+}
+
 impl Http {
     /// Trusts what the machine trusts, and these certificates.
     pub fn new(authorities: &[PathBuf], skip_verify: bool) -> Result<Http, RegistryError> {

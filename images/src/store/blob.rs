@@ -7,8 +7,6 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
-
 use super::ImageStore;
 use super::upload::Upload;
 use crate::Digest;
@@ -61,10 +59,8 @@ impl ImageStore {
 
     /// Reads the blob again: false, and it is put aside, if its bytes are not those of its digest any more.
     pub fn verify(&self, digest: &Digest) -> bool {
-        let mut hasher = Sha256::new();
-        let read = File::open(self.blob(digest)).and_then(|mut file| io::copy(&mut file, &mut hasher));
-        let damaged =
-            reads_damaged(digest, read.as_ref().map(|_| Digest::from_bytes(hasher.finalize().into())));
+        let read = File::open(self.blob(digest)).and_then(Digest::of_reader);
+        let damaged = reads_damaged(digest, read.as_ref().copied());
         if damaged {
             self.put_aside(digest);
         }

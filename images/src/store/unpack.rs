@@ -177,7 +177,8 @@ impl Drop for Forget<'_> {
     }
 }
 
-struct StagedTree(PathBuf);
+/// A directory that goes with this.
+pub(crate) struct StagedTree(pub PathBuf);
 
 impl Drop for StagedTree {
     fn drop(&mut self) {

@@ -43,6 +43,11 @@ impl Upload {
         Ok(())
     }
 
+    /// The digest of the bytes so far.
+    pub(crate) fn digest(&self) -> Digest {
+        Digest::from_bytes(self.hasher.clone().finalize().into())
+    }
+
     /// The blob's size.
     pub fn finish(self, digest: &Digest) -> Result<u64, PutError> {
         let digest = *digest;

@@ -43,6 +43,12 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     if let Err(error) = read_records(&pod, &paths) {
         tracing::error!(%uid, %error, "a pod's records cannot be read");
     }
+    for container in pod.state().containers {
+        // The earlier agent may have ended in the middle of a commit.
+        if let Err(error) = inner.cgroups.freeze(uid, &container.name, false) {
+            tracing::error!(%uid, %error, "a container may be left paused");
+        }
+    }
     let connected = connect(inner, &pod, uid).is_ok();
     set_apart(inner, &pod, uid).await;
     if paths.released().exists() {

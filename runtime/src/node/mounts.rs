@@ -35,7 +35,12 @@ pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths) -> io::Result<
 fn mount_overlay(layers: &[String], paths: &ContainerPaths) -> io::Result<()> {
     let lower = layers.iter().rev().map(String::as_str).collect::<Vec<_>>().join(":");
     let (upper, work) = (paths.upper(), paths.work());
-    let options = format!("lowerdir={lower},upperdir={},workdir={}", upper.display(), work.display());
+    // The upper directory holds whole files under their own names: layers are made of it.
+    let options = format!(
+        "lowerdir={lower},upperdir={},workdir={},redirect_dir=off,metacopy=off",
+        upper.display(),
+        work.display()
+    );
     // Device files of an image are never devices here.
     let mount_with = |options: &str| {
         mount(Some("overlay"), &paths.rootfs(), Some("overlay"), MsFlags::MS_NODEV, Some(options))

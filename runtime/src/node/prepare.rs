@@ -48,6 +48,9 @@ pub(super) struct Record {
     #[serde(default)]
     pub image_name: Option<String>,
     pub stop_signal: i32,
+    /// Where it has volumes.
+    #[serde(default)]
+    pub mounts: Vec<String>,
 }
 
 /// `beside` is the process whose PID namespace is joined.
@@ -64,7 +67,9 @@ pub(super) fn prepare(
     make_directories(&pod_paths, &paths, spec).map_err(at("make the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let (image_name, attempt) = (spec.image_name.clone(), spec.attempt);
-    let record = Record { attempt, image: spec.image, image_name, stop_signal };
+    let mounts =
+        spec.mounts.iter().map(|mount| mount.target.clone()).chain(spec.message_path.clone()).collect();
+    let record = Record { attempt, image: spec.image, image_name, stop_signal, mounts };
     files::write_json(&paths.record(), &record).map_err(at("record the container"))?;
     let root = mount_root(&layers, &paths, spec, &image)?;
     let mut binds = pod_binds(&pod_paths, spec);

@@ -68,7 +68,7 @@ fn podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
 }
 
 /// Milliseconds that a line takes on the first host.
-fn timed(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
+pub fn timed(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
     let began = clock::now();
     cluster.host(0).command(["sh", "-c", line]).limit(LIMIT).ok()?;
     Ok(began.elapsed().as_secs_f64() * 1000.0)

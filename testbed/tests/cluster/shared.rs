@@ -7,8 +7,9 @@ use std::thread::Builder;
 
 use crate::world::World;
 use crate::{
-    api, applications, containers, create, distribution, habits, image_verbs, images, life, node, ports,
-    probes, registry, remote, rollouts, secrets, services, sets, stream, talk, volumes, watch, workloads,
+    api, applications, builds, containers, create, distribution, habits, image_verbs, images, life, node,
+    ports, probes, registry, remote, rollouts, secrets, services, sets, stream, talk, volumes, watch,
+    workloads,
 };
 
 /// Only cases with this in their names.
@@ -47,6 +48,9 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         containers::docker_s_run_ends_with_the_reason_where_nothing_can_run,
         containers::docker_s_restarts_and_stops_come_to_an_end,
         containers::docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims,
+        builds::what_one_machine_builds_the_others_run_and_find_in_the_cache,
+        builds::a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine,
+        builds::a_commit_holds_what_its_container_changed_and_nothing_more,
         create::kubectl_creates_exposes_runs_and_deletes,
         create::what_kubectl_creates_by_words_is_what_it_creates_of_a_document,
         create::what_nothing_acts_upon_is_kept_as_it_was_applied,

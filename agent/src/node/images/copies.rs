@@ -245,7 +245,7 @@ impl Images {
         let mut recorded = Vec::new();
         for image in loaded {
             let reference = named(image.name.as_deref().unwrap_or(""))?.to_string();
-            recorded.push(keep_and_record(cluster, &reference, &image).await?);
+            recorded.push(keep_and_record(cluster, &reference, &image, false).await?);
         }
         Ok(recorded)
     }
@@ -261,17 +261,18 @@ pub(super) async fn written(writer: Writer, size: u64) -> Result<(), String> {
 }
 
 /// Gives an image that this machine has to a second one, then records it.
-pub(super) async fn keep_and_record(
+pub async fn keep_and_record(
     cluster: &MemberContext,
     reference: &str,
     image: &Loaded,
+    is_built: bool,
 ) -> Result<Object, ImageError> {
     let holders = spread(cluster, &image.blobs, &[cluster.name().to_string()]).await;
     let live = cluster.roster.all().len().saturating_sub(cluster.suspects().len());
     if holders.len() < COPIES.min(live) {
         return Err(ImageError::OneCopy { reference: reference.into() });
     }
-    record(cluster, reference, image, holders).await
+    record(cluster, reference, image, holders, is_built).await
 }
 
 fn holders(image: &Object) -> Vec<String> {
@@ -349,6 +350,7 @@ async fn record(
     reference: &str,
     image: &Loaded,
     holders: Vec<String>,
+    is_built: bool,
 ) -> Result<Object, ImageError> {
     let [name, _] = object_names(reference);
     let key = keys::object(images(), "", &name);
@@ -366,6 +368,9 @@ async fn record(
     }));
     if let Some(index) = &image.index {
         object.0["spec"]["index"] = json!(index.to_string());
+    }
+    if is_built {
+        object.0["spec"]["built"] = json!(true);
     }
     // The last load of a name wins, as with a tag.
     cluster.store.transact(TransactionBuilder::new().put(&key, object.to_vec()).build(), None).await?;

@@ -215,7 +215,7 @@ impl Images {
             let found = registry.find().await?;
             has_room(&cluster.config.data, &found.blobs)?;
             let loaded = self.take(&registry, found, progress).await?;
-            let image = keep_and_record(cluster, &reference.to_string(), &loaded).await?;
+            let image = keep_and_record(cluster, &reference.to_string(), &loaded, false).await?;
             info!(image = %reference, took_ms = clock::millis() - began, "pulled");
             Ok(image)
         };

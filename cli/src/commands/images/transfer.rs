@@ -90,6 +90,10 @@ pub fn digest(image: &Value) -> &str {
 }
 
 impl Push {
+    pub fn of(name: String, quiet: bool) -> Push {
+        Push { name, all_tags: false, quiet }
+    }
+
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let names = match self.all_tags {
             true => tags(client, &self.name).await?,

@@ -17,7 +17,7 @@ use tokio::task::{JoinError, JoinHandle};
 use super::{ActError, PodTask};
 use crate::clock;
 use crate::node::images::pulls::Wish;
-use crate::node::images::{ImageError, find, named};
+use crate::node::images::{ImageError, find, is_homemade, named};
 use crate::node::worker::{pods, status};
 use crate::objects::decode_object;
 use crate::objects::events::Report;
@@ -102,7 +102,7 @@ impl PodTask {
         policy: &str,
     ) -> Result<Digest, ImageError> {
         let known = find(&self.cluster.store.view(), reference);
-        if let Some(known) = known.as_ref().filter(|_| policy != "Always") {
+        if let Some(known) = known.as_ref().filter(|known| policy != "Always" || is_homemade(known)) {
             // The state may show the image before its pull has ended.
             if let Some(pull) = self.pulling.running.remove(reference) {
                 self.tell_pulled(pod, &pull, known);

@@ -1,0 +1,129 @@
+//! Builds, driven: the cluster as the machine that `images::build` works with.
+//!
+//! Decides what a new image is called and when it is acknowledged: as a loaded one, once two machines have it.
+
+pub(crate) mod cache;
+pub(crate) mod commit;
+mod step;
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use images::build::{LineError, Machine, Made, Progress, Run, Wish};
+use images::{Digest, Layer, Loaded};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::Sender;
+
+use super::images::{ImageError, copies, find, named, parse_digest, pulls};
+use crate::clock;
+use crate::context::MemberContext;
+
+/// The repository of images that nobody named.
+const NAMELESS: &str = "localhost/untagged";
+
+#[derive(Deserialize)]
+pub struct Order {
+    pub wish: Wish,
+    pub tags: Vec<String>,
+    /// Of its RUN steps: a network's name, `host` or `none`.
+    pub network: Option<String>,
+}
+
+/// Builds on this machine, and tells `lines` how far it is. It ends early when nobody reads them.
+pub async fn run(
+    cluster: Arc<MemberContext>,
+    order: Order,
+    lines: Sender<Bytes>,
+) -> Result<Digest, LineError> {
+    let whole = |error: &dyn std::fmt::Display| LineError { line: 0, why: error.to_string() };
+    let _building = cluster.images.building.read().await;
+    let host = Host { cluster: cluster.clone(), network: order.network, lines, tasks: Handle::current() };
+    let building = clock::blocking(move || {
+        let built =
+            images::build::build(&order.wish, &host.cluster.images.store, &host.cluster.images.sums, &host)?;
+        host.tell(Progress::Step("sharing the image with the cluster".into()))
+            .map_err(|error| whole(&error))?;
+        Ok(built)
+    });
+    let built = building.await.map_err(|error| whole(&error))??;
+    record(&cluster, &built, &order.tags).await.map_err(|error| whole(&error))
+}
+
+async fn record(cluster: &MemberContext, image: &Loaded, tags: &[String]) -> Result<Digest, ImageError> {
+    let names = tags.iter().map(|tag| Ok(named(tag)?.to_string())).collect::<Result<Vec<_>, ImageError>>()?;
+    let first = names.first().cloned().unwrap_or(format!("{NAMELESS}@{}", image.manifest));
+    let recorded = copies::keep_and_record(cluster, &first, image, true).await?;
+    for name in names.iter().skip(1) {
+        copies::tag(cluster, &recorded, name).await?;
+    }
+    Ok(image.manifest)
+}
+
+struct Host {
+    cluster: Arc<MemberContext>,
+    network: Option<String>,
+    lines: Sender<Bytes>,
+    tasks: Handle,
+}
+
+impl Host {
+    async fn say(&self, progress: Progress) -> io::Result<()> {
+        self.lines
+            .send(format!("{}\n", json!(progress)).into())
+            .await
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    /// Work that ends when the client has gone.
+    async fn while_wanted<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        tokio::select! {
+            done = work => done,
+            () = self.lines.closed() => Err(io::ErrorKind::BrokenPipe.into()),
+        }
+    }
+}
+
+impl Machine for Host {
+    fn now(&self) -> jiff::Timestamp {
+        clock::wall()
+    }
+
+    fn image(&self, name: &str) -> io::Result<Digest> {
+        let cluster = &self.cluster;
+        let brought = async {
+            // The client pulls what it can foresee, with its logins.
+            let wish = pulls::Wish { reference: name.into(), keys: Vec::new(), anew: false, typed: true };
+            let image = match find(&cluster.store.view(), name) {
+                Some(image) => image,
+                None => cluster.images.pull(cluster, &wish).await?,
+            };
+            cluster.images.bring_all(cluster, &image).await?;
+            parse_digest(image.text("/spec/digest"))
+        };
+        self.tasks.block_on(brought).map_err(io::Error::other)
+    }
+
+    fn recall(&self, key: &Digest) -> Option<Made> {
+        self.tasks.block_on(cache::recall(&self.cluster, key))
+    }
+
+    fn remember(&self, key: &Digest, made: &Made) {
+        self.tasks.block_on(cache::remember(&self.cluster, key, *made));
+    }
+
+    fn run(&self, run: Run) -> io::Result<Option<Layer>> {
+        self.tasks.block_on(step::run(self, run))
+    }
+
+    fn download(&self, url: &str, to: &mut File) -> io::Result<()> {
+        self.tasks.block_on(self.while_wanted(images::registry::download(url, to)))
+    }
+
+    fn tell(&self, progress: Progress) -> io::Result<()> {
+        self.tasks.block_on(self.say(progress))
+    }
+}

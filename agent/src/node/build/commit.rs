@@ -1,0 +1,110 @@
+//! An image of a container of this machine, and the list of what it has changed.
+//!
+//! Decides what the image takes from the container: its command, directory, user and plain variables. What it has of Secrets and
+//! ConfigMaps, and what lies in volumes, stays out.
+
+use std::io;
+
+use api::{Object, containers};
+use images::Digest;
+use images::build::{Draft, Made};
+use runtime::ids::{ContainerName, PodUid};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::clock;
+use crate::context::MemberContext;
+use crate::mesh::wire::{FRAME_LIMIT, Response};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Wish {
+    pub pod: Value,
+    pub container: String,
+    pub tag: Option<String>,
+    pub author: Option<String>,
+    pub message: String,
+    pub changes: Vec<String>,
+    pub pause: bool,
+}
+
+pub async fn commit(cluster: &MemberContext, wish: &[u8]) -> Response {
+    let committed = async { image_of(cluster, serde_json::from_slice(wish)?).await };
+    committed
+        .await
+        .map_or_else(|error| Response::Refused(error.to_string()), |id| Response::Committed(id.to_string()))
+}
+
+pub async fn changes(cluster: &MemberContext, uid: &str, container: &str) -> Response {
+    let listed = async {
+        let (uid, name) = names(uid, container)?;
+        cluster
+            .runtime
+            .changes(&uid, &name, false, |_, changes| Ok(changes.lines().collect::<Vec<_>>()))
+            .await
+    };
+    match listed.await {
+        Ok(lines)
+            if lines.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>() < FRAME_LIMIT =>
+        {
+            Response::Differences(lines)
+        }
+        Ok(lines) => Response::Refused(format!(
+            "{} changes are too many to list; 'skein commit' takes them all",
+            lines.len()
+        )),
+        Err(error) => Response::Refused(error.to_string()),
+    }
+}
+
+fn names(uid: &str, container: &str) -> io::Result<(PodUid, ContainerName)> {
+    PodUid::new(uid).and_then(|uid| Ok((uid, ContainerName::new(container)?))).map_err(io::Error::other)
+}
+
+async fn image_of(cluster: &MemberContext, wish: Wish) -> io::Result<Digest> {
+    let _building = cluster.images.building.read().await;
+    let (pod, store) = (Object(wish.pod), cluster.images.store.clone());
+    let (uid, name) = names(pod.uid(), &wish.container)?;
+    let made = cluster.runtime.changes(&uid, &name, wish.pause, move |image, changes| {
+        let mut draft = Draft::of(&store, &image).map_err(io::Error::other)?;
+        take_settings(&mut draft, &pod, &wish.container);
+        for change in &wish.changes {
+            draft.change(change).map_err(|why| io::Error::other(format!("--change {change:?}: {why}")))?;
+        }
+        draft.author = wish.author.or(draft.author);
+        let line = json!({"created_by": format!("commit {}", pod.name()), "comment": wish.message});
+        draft
+            .push(line, Some(Made { layer: store.put_changes(changes)?, created: clock::wall() }))
+            .map_err(io::Error::other)?;
+        draft.seal(&store)
+    });
+    super::record(cluster, &made.await?, wish.tag.as_slice()).await.map_err(io::Error::other)
+}
+
+fn take_settings(draft: &mut Draft, pod: &Object, name: &str) {
+    let Some(container) = pod.list("/spec/containers").iter().find(|one| one["name"] == name) else { return };
+    let container = Object(container.clone());
+    // A pod writes `$` as `$$`.
+    let plain = |word: &Value| word.as_str().map(|word| word.replace("$$", "$"));
+    for variable in container.list("/env") {
+        if let (Some(name), Some(value)) = (variable["name"].as_str(), plain(&variable["value"])) {
+            draft.set_variable(name, &value);
+        }
+    }
+    let [command, args] =
+        ["/command", "/args"].map(|list| container.list(list).iter().filter_map(plain).collect::<Vec<_>>());
+    let numbers =
+        ["runAsUser", "runAsGroup"].iter().map_while(|field| container.0["securityContext"][field].as_i64());
+    let user = containers::user(pod)
+        .map_or(numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(":"), String::from);
+    let (entrypoint, rest) = command.split_at(command.len().min(1));
+    let settings = [
+        ("Entrypoint", json!(entrypoint), !command.is_empty()),
+        ("Cmd", json!([rest, &args].concat()), !command.is_empty() || !args.is_empty()),
+        ("WorkingDir", json!(container.text("/workingDir")), !container.text("/workingDir").is_empty()),
+        ("User", json!(user), !user.is_empty()),
+    ];
+    draft.settings.extend(
+        settings.into_iter().filter(|(_, _, is_set)| *is_set).map(|(name, value, _)| (name.into(), value)),
+    );
+}

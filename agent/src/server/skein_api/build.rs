@@ -1,0 +1,121 @@
+//! Images that are made here: of Dockerfiles, and of containers.
+//!
+//! Decides the forms of these answers; the work is done in [`crate::node::build`].
+
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use api::errors::ApiError;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use images::build::{LineError, Recipe};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::clock;
+use crate::context::MemberContext;
+use crate::mesh::wire::{Request, Response};
+use crate::node::build::{self, Order, cache, commit};
+use crate::node::images::named;
+use crate::node::{disks, worker};
+use crate::objects::{Freshness, Target, write_error};
+use crate::server::http::{self, Reply};
+use crate::server::path::Query;
+use crate::server::pod_streams::{Place, node_of, place};
+
+/// Lines of progress that wait for the client.
+const LINES: usize = 64;
+
+async fn read<T: DeserializeOwned>(request: hyper::Request<Incoming>) -> Result<T, ApiError> {
+    serde_json::from_slice(&http::body(request).await?)
+        .map_err(|error| ApiError::BadRequest(error.to_string()))
+}
+
+fn check_tag(tag: &String) -> Result<(), ApiError> {
+    match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
+        Some(_) => {
+            Err(ApiError::BadRequest(format!("{tag}: a new image is named NAME:TAG, without a digest")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn told(error: LineError) -> Value {
+    json!({"error": error.why, "line": error.line})
+}
+
+/// What can be said before anything runs: mistakes, and the images that are needed.
+pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
+    let Order { wish, tags, .. } = read(request).await?;
+    tags.iter().try_for_each(check_tag)?;
+    if std::fs::metadata(&wish.context).ok().map(|context| context.ino()) != query.number("inode")? {
+        let why =
+            "the agent does not see this directory as you do: build on its machine, outside of containers";
+        return Err(ApiError::BadRequest(format!("{}: {why}", wish.context.display())));
+    }
+    Ok(http::json(
+        200,
+        &Recipe::of(&wish)
+            .map_or_else(told, |recipe| json!({"images": recipe.images, "unused": recipe.unused})),
+    ))
+}
+
+/// Lines of JSON: how far it is, then the image's id or an error.
+pub async fn run(cluster: &Arc<MemberContext>, request: hyper::Request<Incoming>) -> Reply {
+    let order = read(request).await?;
+    // What other machines have just pulled or built counts.
+    cluster.objects.view(Freshness::Linearizable).await?;
+    let ((lines, body), cluster) = (http::pieces(LINES), cluster.clone());
+    clock::spawn(async move {
+        let end = build::run(cluster, order, lines.clone()).await.map_or_else(told, |id| json!({"id": id}));
+        let _ = lines.send(format!("{end}\n").into()).await;
+    });
+    Ok(http::stream("application/x-ndjson", body.boxed()))
+}
+
+pub async fn prune(cluster: &MemberContext) -> Reply {
+    let view = cluster.objects.view(Freshness::Linearizable).await?;
+    let steps = cache::forget(cluster, &view).await.map_err(write_error)?;
+    disks::collect(cluster, false).await;
+    Ok(http::json(200, &json!({"steps": steps})))
+}
+
+pub async fn commit(
+    cluster: &MemberContext,
+    namespace: &str,
+    name: &str,
+    request: hyper::Request<Incoming>,
+) -> Reply {
+    let mut wish: commit::Wish = read(request).await?;
+    wish.tag.iter().try_for_each(check_tag)?;
+    let place =
+        place(cluster, namespace, name, Some(wish.container.as_str()).filter(|name| !name.is_empty()))
+            .await?;
+    let pod = cluster.objects.get(Target { kind: worker::pods(), namespace, name }, Freshness::Any).await?;
+    (wish.pod, wish.container) = (pod.0, place.container.clone());
+    let wish = json!(wish).to_string().into_bytes();
+    ask(cluster, &place, Request::Commit(wish.clone()), commit::commit(cluster, &wish)).await
+}
+
+pub async fn changes(cluster: &MemberContext, namespace: &str, name: &str, container: Option<&str>) -> Reply {
+    let place = place(cluster, namespace, name, container).await?;
+    let request = Request::Changes { uid: place.uid.clone(), container: place.container.clone() };
+    ask(cluster, &place, request, commit::changes(cluster, &place.uid, &place.container)).await
+}
+
+/// Asks the container's machine, which may be this one.
+async fn ask(
+    cluster: &MemberContext,
+    place: &Place,
+    request: Request,
+    here: impl Future<Output = Response>,
+) -> Reply {
+    let node = node_of(cluster, place)?;
+    match if node == cluster.me() { Ok(here.await) } else { cluster.mesh.request_bulk(node, request).await } {
+        Ok(Response::Committed(id)) => Ok(http::json(201, &json!({"id": id}))),
+        Ok(Response::Differences(lines)) => Ok(http::json(200, &json!({"changes": lines}))),
+        Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),
+        Ok(_) => Err(ApiError::Internal("the pod's node gave an answer that makes no sense".into())),
+        Err(error) => Err(ApiError::Unavailable(format!("the pod's node does not answer: {error}"))),
+    }
+}

@@ -1,0 +1,128 @@
+//! How far a build is, on standard error: on a terminal a line for each step and the last output of the one that runs, elsewhere all.
+//!
+//! Decides that a step that fails shows its last output in every style.
+
+use std::collections::VecDeque;
+
+use ::agent::clock::millis;
+use clap::ValueEnum;
+use serde_json::Value;
+
+/// Lines of output below a step that runs, and of one that has failed.
+const LIVE: usize = 6;
+const LAST: usize = 30;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Style {
+    Auto,
+    Tty,
+    Plain,
+    #[value(alias = "none")]
+    Quiet,
+}
+
+pub struct Progress {
+    style: Style,
+    number: usize,
+    title: String,
+    began_ms: u64,
+    is_cached: bool,
+    output: VecDeque<String>,
+    /// Lines on the terminal that are drawn anew.
+    drawn: usize,
+}
+
+fn columns() -> Option<usize> {
+    let (width, _) = runtime::terminal_size(std::io::stderr()).ok()?;
+    (width > 20 && std::env::var("TERM").is_ok_and(|term| term != "dumb")).then_some(width.into())
+}
+
+impl Progress {
+    pub fn new(style: Style) -> Progress {
+        let style = if style == Style::Auto { columns().map_or(Style::Plain, |_| Style::Tty) } else { style };
+        Progress {
+            style,
+            number: 0,
+            title: String::new(),
+            began_ms: 0,
+            is_cached: false,
+            output: VecDeque::new(),
+            drawn: 0,
+        }
+    }
+
+    /// Takes a line of the agent; null when time has passed.
+    pub fn show(&mut self, line: &Value) {
+        if let Some(text) = line["output"].as_str() {
+            self.plain(&format!("{:.3} {text}", self.seconds()));
+            self.output.drain(..self.output.len().saturating_sub(LAST - 1));
+            self.output.push_back(text.into());
+        } else if let Some(title) = line["step"].as_str() {
+            self.end(false);
+            *self = Progress {
+                number: self.number + 1,
+                title: title.into(),
+                began_ms: millis(),
+                ..Progress::new(self.style)
+            };
+            self.plain(title);
+        } else if line["cached"] == true {
+            self.is_cached = true;
+        } else if line.is_null() {
+            self.draw("", "0", LIVE);
+        } else {
+            self.end(line["error"].is_string());
+        }
+    }
+
+    fn seconds(&self) -> f64 {
+        (millis() - self.began_ms) as f64 / 1000.0
+    }
+
+    fn end(&mut self, has_failed: bool) {
+        let word = if has_failed {
+            "ERROR "
+        } else if self.is_cached {
+            "CACHED "
+        } else {
+            ""
+        };
+        self.plain(&format!("{}{:.1}s\n", if word.is_empty() { "DONE " } else { word }, self.seconds()));
+        self.draw(word, if has_failed { "31" } else { "34" }, 0);
+        if has_failed && self.style != Style::Plain {
+            self.output.iter().for_each(|text| eprintln!("{text}"));
+        }
+    }
+
+    fn plain(&self, text: &str) {
+        if self.style == Style::Plain && self.number > 0 {
+            eprintln!("#{} {text}", self.number);
+        }
+    }
+
+    fn draw(&mut self, word: &str, colour: &str, lines: usize) {
+        if self.style != Style::Tty || self.number == 0 {
+            return;
+        }
+        let room = columns().unwrap_or(80) - 13;
+        let title = printable(&format!("{word}{}", self.title));
+        // Up to where it began, and without wrapping: wide letters must not add lines.
+        let mut text = format!(
+            "{}\x1b[J\x1b[?7l\x1b[{colour}m => {title:room$.room$} {:>6.1}s\x1b[0m",
+            "\x1b[A".repeat(self.drawn),
+            self.seconds()
+        );
+        let last = self.output.range(self.output.len().saturating_sub(lines)..);
+        self.drawn = 1 + last.len();
+        text.extend(last.map(|line| format!("\n\x1b[2m => => # {:.room$}\x1b[0m", printable(line))));
+        eprintln!("{text}\x1b[?7h");
+    }
+}
+
+/// What a line ends up as, without colours and movements.
+fn printable(line: &str) -> String {
+    let mut parts = line.trim_end().rsplit('\r').next().unwrap_or(line).split('\x1b');
+    let first = parts.next().unwrap_or("");
+    let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
+    [first].into_iter().chain(rest).collect::<String>().replace(char::is_control, " ")
+}

@@ -1,0 +1,76 @@
+//! `skein commit` and `skein diff CONTAINER`: what a container has changed, as an image or as a list.
+//!
+//! Decides nothing: the container's machine does.
+
+use clap::{ArgAction, Args};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use crate::client::{Client, escape};
+use crate::commands::{CommandError, pods};
+
+#[derive(Debug, Args)]
+pub struct Commit {
+    /// A container, or a pod.
+    #[arg(value_name = "CONTAINER")]
+    name: String,
+    /// The image's name, as NAME:TAG.
+    tag: Option<String>,
+    /// An instruction as in a Dockerfile: CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER, WORKDIR and the like.
+    #[arg(short, long, value_name = "INSTRUCTION")]
+    change: Vec<String>,
+    /// What 'skein history' shows.
+    #[arg(short, long)]
+    message: Option<String>,
+    /// Who made it.
+    #[arg(short, long)]
+    author: Option<String>,
+    /// Whether the container stands still meanwhile.
+    #[arg(short, long, default_value_t = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pause: bool,
+    /// Which one, of a pod with several.
+    #[arg(long)]
+    container: Option<String>,
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+impl Commit {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let (path, container) = found(client, &self.namespace, &self.name, self.container.as_deref()).await?;
+        let wish = json!({
+            "container": container, "tag": self.tag, "changes": self.change,
+            "message": self.message.unwrap_or_default(), "author": self.author, "pause": self.pause,
+        });
+        let made = client
+            .ask(Method::POST, &format!("{path}/commit"), "application/json", wish.to_string().into_bytes())
+            .await?;
+        println!("{}", made.value["id"].as_str().unwrap_or(""));
+        Ok(())
+    }
+}
+
+pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), CommandError> {
+    let (path, container) = found(client, namespace, name, None).await?;
+    let answer = client.get(&format!("{path}/changes?container={}", escape(&container))).await?;
+    for line in answer["changes"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        println!("{}", line.replace(char::is_control, "?"));
+    }
+    Ok(())
+}
+
+/// The pod's path, and the container that is meant.
+async fn found(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    asked: Option<&str>,
+) -> Result<(String, String), CommandError> {
+    let pod = pods::found(client, namespace, name).await?;
+    let path = format!(
+        "/skein/v1/containers/{}/{}",
+        escape(namespace),
+        pod["metadata"]["name"].as_str().unwrap_or("")
+    );
+    Ok((path, pods::containers(&pod, asked, false).concat()))
+}

@@ -1,0 +1,238 @@
+//! Building an image from a Dockerfile: stage by stage, instruction by instruction.
+//!
+//! Decides what each step rests on, and so when a layer of the cache will do. Blocks. Must not run anything or know a cluster: a
+//! [`Machine`] does.
+
+mod copy;
+mod draft;
+mod run;
+mod settings;
+mod sources;
+mod stages;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub use crate::dockerfile::LineError;
+pub use draft::Draft;
+pub use run::{Mount, Run, Source};
+pub use sources::Sums;
+pub use stages::Recipe;
+
+use crate::dockerfile::ignore::Ignore;
+use crate::dockerfile::words::{Scope, Variables};
+use crate::dockerfile::{self, Instruction};
+use crate::layer::view::Node;
+use crate::store::StagedTree;
+use crate::{Digest, ImageStore, Layer, Loaded};
+use stages::Base;
+
+/// What is to be built.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Wish {
+    /// Its text.
+    pub dockerfile: String,
+    pub context: PathBuf,
+    /// The text of `.dockerignore`.
+    pub ignore: String,
+    pub args: Variables,
+    pub labels: Variables,
+    pub secrets: BTreeMap<String, Vec<u8>>,
+    pub target: Option<String>,
+    pub no_cache: bool,
+}
+
+/// What a step has made, as the cache keeps it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Made {
+    /// None where it changed no file.
+    pub layer: Option<Layer>,
+    pub created: Timestamp,
+}
+
+/// How far a build is.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Progress {
+    /// The next step begins.
+    Step(String),
+    Cached(bool),
+    Output(String),
+}
+
+/// What a build needs of the world.
+pub trait Machine {
+    fn now(&self) -> Timestamp;
+    /// The manifest of an image, all of whose blobs are in the store then.
+    fn image(&self, name: &str) -> io::Result<Digest>;
+    /// What a step with this key has made, if its blob can be had.
+    fn recall(&self, key: &Digest) -> Option<Made>;
+    fn remember(&self, key: &Digest, made: &Made);
+    /// What a command changes; an error unless it succeeds.
+    fn run(&self, run: Run) -> io::Result<Option<Layer>>;
+    fn download(&self, url: &str, to: &mut File) -> io::Result<()>;
+    /// Fails once nobody waits for the build any more.
+    fn tell(&self, progress: Progress) -> io::Result<()>;
+}
+
+/// Why a step made nothing.
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    /// The instruction asks for what cannot be.
+    #[error("{0}")]
+    Wrong(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Manifest(#[from] crate::ManifestError),
+    #[error(transparent)]
+    Unpack(#[from] crate::UnpackError),
+}
+
+impl From<String> for StepError {
+    fn from(why: String) -> StepError {
+        StepError::Wrong(why)
+    }
+}
+
+/// Builds the image. Its blobs are in the store afterwards.
+pub fn build(
+    wish: &Wish,
+    store: &ImageStore,
+    sums: &Sums,
+    machine: &dyn Machine,
+) -> Result<Loaded, LineError> {
+    let whole = |error: io::Error| LineError { line: 0, why: error.to_string() };
+    let recipe = &Recipe::of(wish)?;
+    let ignore = Ignore::parse(&wish.ignore)
+        .map_err(|why| LineError { line: 0, why: format!(".dockerignore: {why}") })?;
+    let context = Node::root(std::slice::from_ref(&wish.context), ignore).map_err(whole)?;
+    let empty = store.scratch().map_err(whole)?;
+    let mut build = Build { wish, recipe, store, sums, machine, context, empty, built: BTreeMap::new() };
+    let mut draft = Draft::default();
+    for index in &recipe.order {
+        draft = build.stage(*index)?;
+        build.built.insert(*index, draft.clone());
+    }
+    wish.labels.iter().for_each(|(name, value)| draft.insert("Labels", name, json!(value)));
+    draft.seal(store).map_err(whole)
+}
+
+struct Build<'a> {
+    wish: &'a Wish,
+    recipe: &'a Recipe,
+    store: &'a ImageStore,
+    sums: &'a Sums,
+    machine: &'a dyn Machine,
+    context: Node,
+    /// The files of `scratch`.
+    empty: StagedTree,
+    built: BTreeMap<usize, Draft>,
+}
+
+impl Build<'_> {
+    fn stage(&self, index: usize) -> Result<Draft, LineError> {
+        let stage = &self.recipe.stages[index];
+        let tell = |number: usize, step: &Instruction| {
+            let words: Vec<&str> = step.text.split_whitespace().collect();
+            let title = format!(
+                "[{}{number}/{}] {}",
+                self.recipe.title(index),
+                stage.steps.len() + 1,
+                words.join(" ")
+            );
+            self.machine.tell(Progress::Step(title)).map_err(|error| step.wrong(error))
+        };
+        tell(1, &stage.from)?;
+        let mut draft = self.draft(&stage.base).map_err(|error| stage.from.wrong(error))?;
+        for trigger in draft.begin() {
+            let failed = |why: String| stage.from.wrong(format!("ONBUILD {trigger}: {why}"));
+            for step in dockerfile::parse(&trigger).map_err(|error| failed(error.why))? {
+                tell(1, &Instruction { text: format!("ONBUILD {}", step.text), ..step.clone() })?;
+                self.step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
+            }
+        }
+        for (number, step) in (2..).zip(&stage.steps) {
+            tell(number, step)?;
+            self.step(&mut draft, step).map_err(|error| step.wrong(error))?;
+        }
+        Ok(draft)
+    }
+
+    fn step(&self, draft: &mut Draft, step: &Instruction) -> Result<(), StepError> {
+        let scope = draft.scope(step.escape);
+        let made = match step.keyword {
+            "RUN" => Some(self.run(draft, step, &scope)?),
+            "COPY" | "ADD" => Some(self.copy(draft, step, &scope)?),
+            "ARG" => {
+                let declared = stages::declare(step, &scope, &self.wish.args, &self.recipe.globals)?;
+                draft.args.extend(declared);
+                None
+            }
+            keyword => {
+                draft.set(step)?;
+                (keyword == "WORKDIR").then(|| self.make_workdir(draft)).transpose()?
+            }
+        };
+        Ok(draft.push(json!({"created_by": step.text}), made)?)
+    }
+
+    fn draft(&self, base: &Base) -> Result<Draft, StepError> {
+        match base {
+            Base::Scratch => Ok(Draft::default()),
+            Base::Image(name) => Draft::of(self.store, &self.machine.image(name)?),
+            Base::Stage(index) => {
+                Ok(self.built.get(index).ok_or("that stage is not built by now".to_string())?.clone())
+            }
+        }
+    }
+
+    /// The root of an image's files.
+    fn files(&self, draft: &Draft) -> Result<Node, StepError> {
+        let (mut layers, _) = self.store.unpacked(&draft.seal(self.store)?.manifest)?;
+        layers.extend(layers.is_empty().then(|| self.empty.0.clone()));
+        Ok(Node::root(&layers, Ignore::default())?)
+    }
+
+    /// The files that `--from` names; without it, the context.
+    fn files_from(&self, from: Option<&str>) -> Result<Node, StepError> {
+        from.map_or(Ok(self.context.clone()), |from| self.files(&self.draft(&self.recipe.named(from))?))
+    }
+
+    /// What a step makes of the layers so far and of `inputs`, which is all else that it depends on.
+    fn cached(
+        &self,
+        draft: &Draft,
+        inputs: Value,
+        make: impl FnOnce() -> Result<Option<Layer>, StepError>,
+    ) -> Result<Made, StepError> {
+        let key = Digest::of(json!([draft.diff_ids(), inputs]).to_string().as_bytes());
+        if !self.wish.no_cache
+            && let Some(made) = self.machine.recall(&key)
+        {
+            self.machine.tell(Progress::Cached(true))?;
+            return Ok(made);
+        }
+        let made = Made { layer: make()?, created: self.machine.now() };
+        self.machine.remember(&key, &made);
+        Ok(made)
+    }
+}
+
+/// The last value of a flag.
+fn flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<String>, String> {
+    step.flag(name).last().map(|value| scope.word(value)).transpose()
+}
+
+/// What is in a directory of ours.
+fn node_in(directory: &StagedTree, name: &str) -> io::Result<Node> {
+    let root = Node::root(std::slice::from_ref(&directory.0), Ignore::default())?;
+    Ok(root.resolve(Path::new(name))?.1.ok_or(io::ErrorKind::NotFound)?)
+}

@@ -1,0 +1,281 @@
+//! COPY, ADD and WORKDIR: layers that are made without a container.
+//!
+//! Decides where each file goes, and whose it is. Links of the image are followed to a directory, within the image.
+
+mod rights;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::sources::{self, Tree};
+use super::{Build, Draft, Made, StepError, flag, node_in};
+use crate::dockerfile::ignore::{Ignore, clean};
+use crate::dockerfile::words::Scope;
+use crate::dockerfile::{Instruction, opener};
+use crate::layer::pack::{Entries, Entry};
+use crate::layer::view::Node;
+use crate::store::StagedTree;
+use crate::{Digest, files, layer};
+
+/// One thing to copy.
+#[derive(Serialize)]
+struct Item {
+    /// Where it goes within a directory.
+    name: PathBuf,
+    keeps_owners: bool,
+    /// If it is an archive, what is in it is meant.
+    unpacks: bool,
+    sum: Digest,
+    #[serde(skip)]
+    tree: Tree,
+}
+
+impl Build<'_> {
+    pub(super) fn copy(&self, draft: &Draft, step: &Instruction, scope: &Scope) -> Result<Made, StepError> {
+        let words = scope.list(&step.rest)?;
+        let Some((to, sources @ [_, ..])) = words.split_last() else {
+            return Err(format!("write {} SOURCE… DESTINATION", step.keyword).into());
+        };
+        let scratch = self.store.scratch()?;
+        let items = self.items(step, scope, sources, &scratch)?;
+        let is_directory =
+            to == "." || to.ends_with('/') || to.ends_with("/.") || flag(step, scope, "parents")?.is_some();
+        let (to, chown, chmod) = (draft.path(to), flag(step, scope, "chown")?, flag(step, scope, "chmod")?);
+        self.cached(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
+            let mut placing = self.placing(draft, chown.as_deref(), chmod.as_deref())?;
+            let is_directory =
+                is_directory || placing.root.resolve(&to)?.1.is_some_and(|node| node.stat.is_dir());
+            let mut unpacked = Vec::new();
+            for item in &items {
+                let top = &item.tree[0].1;
+                if item.unpacks
+                    && let Some(archive) = archive(top)
+                {
+                    let directory = self.store.scratch()?;
+                    layer::unpack(archive, &directory.0, &[])
+                        .map_err(|error| format!("{}: {error}", item.name.display()))?;
+                    placing.place(
+                        &sources::tree(node_in(&directory, "")?, &Ignore::default())?,
+                        &to,
+                        true,
+                    )?;
+                    unpacked.push(directory);
+                } else if is_directory || top.stat.is_dir() {
+                    placing.place(&item.tree, &to.join(&item.name), item.keeps_owners)?;
+                } else if items.len() == 1 {
+                    placing.place(&item.tree, &to, item.keeps_owners)?;
+                } else {
+                    return Err(format!("several files go into a directory: write {}/", to.display()).into());
+                }
+            }
+            Ok(self.store.put_layer(&placing.entries)?)
+        })
+    }
+
+    /// The working directory is there, and if it is new, the user's.
+    pub(super) fn make_workdir(&self, draft: &Draft) -> Result<Made, StepError> {
+        let (path, user) = (draft.path(""), draft.text("User"));
+        self.cached(draft, json!(["WORKDIR", path, user]), || {
+            let mut placing = self.placing(draft, Some(user), None)?;
+            placing.directory(&path)?;
+            Ok(self.store.put_layer(&placing.entries)?)
+        })
+    }
+
+    /// Heredocs and downloads become files in `scratch`.
+    fn items(
+        &self,
+        step: &Instruction,
+        scope: &Scope,
+        sources: &[String],
+        scratch: &StagedTree,
+    ) -> Result<Vec<Item>, StepError> {
+        let (from, is_add) = (flag(step, scope, "from")?, step.keyword == "ADD");
+        let is_set = |name| flag(step, scope, name).map(|value| value.map(|value| value != "false"));
+        let (unpacks, has_parents) = (is_set("unpack")?, is_set("parents")? == Some(true));
+        let without =
+            step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
+        let without = Ignore::parse(&without.join("\n"))?;
+        let item = |name: &Path, node, unpacks| -> io::Result<Item> {
+            let (tree, keeps_owners) = (sources::tree(node, &without)?, from.is_some());
+            Ok(Item { name: clean(name), keeps_owners, unpacks, sum: self.sum(&tree, keeps_owners)?, tree })
+        };
+        let (root, mut heredocs, mut items) =
+            (self.files_from(from.as_deref())?, step.heredocs.iter(), Vec::new());
+        for (own, source) in (0..).map(|number: u32| number.to_string()).zip(sources) {
+            if let Some(heredoc) = opener(source).and_then(|_| heredocs.next()) {
+                let text = if heredoc.expands { scope.heredoc(&heredoc.body)? } else { heredoc.body.clone() };
+                files::replace(&scratch.0.join(&own), text.as_bytes(), 0o644)?;
+                items.push(item(heredoc.name.as_ref(), node_in(scratch, &own)?, false)?);
+            } else if is_add && (source.contains("://") || source.starts_with("git@")) {
+                let name = self.download(source, flag(step, scope, "checksum")?, &scratch.0.join(&own))?;
+                items.push(item(name.as_ref(), node_in(scratch, &own)?, unpacks == Some(true))?);
+            } else {
+                // With --parents, the path counts from a `/./` on.
+                let skipped =
+                    source.split_once("/./").map_or(0, |(before, _)| clean(before.as_ref()).iter().count());
+                for (path, node) in sources::find(&root, source, from.as_deref())? {
+                    let name: PathBuf = match path.file_name() {
+                        _ if has_parents => path.iter().skip(skipped).collect(),
+                        name => name.filter(|_| !node.stat.is_dir()).unwrap_or_default().into(),
+                    };
+                    if !without.hides(&name) {
+                        items.push(item(&name, node, is_add && unpacks != Some(false))?);
+                    }
+                }
+            }
+        }
+        Ok(items)
+    }
+
+    /// The name that the URL gives its file.
+    fn download<'u>(&self, url: &'u str, checksum: Option<String>, to: &Path) -> Result<&'u str, StepError> {
+        let path = url.split(['?', '#']).next().unwrap_or(url);
+        if !url.starts_with("http") || path.ends_with(".git") {
+            return Err("ADD fetches files by HTTP and HTTPS: for a repository write RUN git clone"
+                .to_string()
+                .into());
+        }
+        files::replace(to, b"", 0o600)?;
+        self.machine.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
+        if let Some(wanted) = checksum
+            && let got = Digest::of_reader(File::open(to)?)?.to_string()
+            && got != wanted
+        {
+            return Err(format!("{url} has the checksum {got}, not {wanted}").into());
+        }
+        Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
+    }
+
+    fn placing<'a>(
+        &self,
+        draft: &Draft,
+        chown: Option<&str>,
+        chmod: Option<&'a str>,
+    ) -> Result<Placing<'a>, StepError> {
+        let root = self.files(draft)?;
+        let owner =
+            chown.filter(|owner| !owner.is_empty()).map(|owner| rights::owner(&root, owner)).transpose()?;
+        Ok(Placing {
+            root,
+            owner,
+            chmod,
+            seconds: self.machine.now().as_second().cast_unsigned(),
+            entries: Entries::new(),
+        })
+    }
+}
+
+/// A layer that grows over an image's files.
+struct Placing<'a> {
+    root: Node,
+    owner: Option<(u32, u32)>,
+    chmod: Option<&'a str>,
+    seconds: u64,
+    entries: Entries,
+}
+
+impl Placing<'_> {
+    /// Where a path leads; directories that lack are made.
+    fn directory(&mut self, path: &Path) -> Result<PathBuf, StepError> {
+        let (real, found) = self.root.resolve(path)?;
+        if !found.is_some_and(|node| node.stat.is_dir()) {
+            self.enter(&real)?;
+        }
+        Ok(real)
+    }
+
+    /// Puts a directory and those above it into the layer: as the image has them, or new.
+    fn enter(&mut self, real: &Path) -> Result<(), StepError> {
+        for path in real.ancestors().filter(|path| path.parent().is_some()) {
+            if self.entries.contains_key(path) {
+                break;
+            }
+            let entry = match self.root.resolve(path)?.1 {
+                None => Entry::Directory { owner: self.owner.unwrap_or_default(), seconds: self.seconds },
+                Some(node) if node.stat.is_dir() => Entry::of(node),
+                Some(_) => {
+                    return Err(
+                        format!("/{} is a file in the image, and no directory", path.display()).into()
+                    );
+                }
+            };
+            self.entries.insert(path.into(), entry);
+        }
+        Ok(())
+    }
+
+    /// Puts a file at `to`, or what is in a directory into it.
+    fn place(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
+        let (top, none) = (&tree[0].1, Path::new(""));
+        if !top.stat.is_dir() {
+            let (real, there) = self.root.resolve(to)?;
+            return self.put(top, real, there.as_ref(), keeps_owners);
+        }
+        // Where each of the tree's directories is in the image, and what is there.
+        let real = self.directory(to)?;
+        let mut places = BTreeMap::from([(none, self.root.resolve(&real)?)]);
+        for (path, node) in &tree[1..] {
+            let (parent, above) = &places[path.parent().unwrap_or(none)];
+            let mut place = (
+                parent.join(node.name()),
+                above.as_ref().map_or(Ok(None), |above| above.child(node.name()))?,
+            );
+            if node.stat.is_dir() {
+                if place.1.as_ref().is_some_and(|there| there.stat.is_symlink()) {
+                    place = self.root.resolve(&place.0)?;
+                }
+                places.insert(path, place.clone());
+            }
+            self.put(node, place.0, place.1.as_ref(), keeps_owners)?;
+        }
+        Ok(())
+    }
+
+    fn put(
+        &mut self,
+        node: &Node,
+        real: PathBuf,
+        there: Option<&Node>,
+        keeps_owners: bool,
+    ) -> Result<(), StepError> {
+        let stat = &node.stat;
+        if !stat.is_dir() && there.is_some_and(|there| there.stat.is_dir()) {
+            return Err(format!(
+                "/{} is a directory in the image: a file cannot take its place",
+                real.display()
+            )
+            .into());
+        }
+        let Some(parent) = real.parent() else { return Ok(()) };
+        self.enter(parent)?;
+        let mode = match self.chmod.filter(|_| !stat.is_symlink()) {
+            Some(text) => rights::mode(text, stat.mode())
+                .ok_or(format!("--chmod={text}: write it as 755, +x or u=rwX,go=rX"))?,
+            None => stat.mode() & 0o7777,
+        };
+        let owner = self.owner.or(keeps_owners.then(|| (stat.uid(), stat.gid()))).unwrap_or_default();
+        self.entries.insert(real, Entry::Copy { node: node.clone(), mode, owner });
+        Ok(())
+    }
+}
+
+/// The bytes of a tar archive, packed or not, if the file is one. Its name says nothing.
+fn archive(node: &Node) -> Option<impl Read> {
+    let mut file = BufReader::new(node.open().ok()?);
+    let mut plain: Box<dyn Read> = match file.fill_buf().ok()? {
+        [b'B', b'Z', b'h', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(lzma_rust2::XzReader::new(file, true)),
+        _ => layer::decompress(file).ok()?,
+    };
+    let mut header = [0; 512];
+    plain.read_exact(&mut header).ok()?;
+    tar::Archive::new(&header[..]).entries().ok()?.raw(true).next()?.ok()?;
+    Some(io::Cursor::new(header).chain(plain))
+}

@@ -1,0 +1,78 @@
+//! What `--chown` and `--chmod` mean.
+//!
+//! Decides by the image's own users. Must not ask this machine's.
+
+use std::path::Path;
+
+use crate::build::StepError;
+use crate::files::read_bounded;
+use crate::layer::view::Node;
+
+const DATABASE_MAX: u64 = 1 << 20;
+
+/// `USER[:GROUP]`. Without a group it is the user's own, or that of the same number.
+pub fn owner(root: &Node, text: &str) -> Result<(u32, u32), StepError> {
+    let (user, group) = text.split_once(':').unwrap_or((text, ""));
+    let (uid, own) = numbers(root, "/etc/passwd", if user.is_empty() { "0" } else { user })?;
+    Ok((uid, if group.is_empty() { own } else { numbers(root, "/etc/group", group)?.0 }))
+}
+
+/// The third and fourth field of a name's line.
+fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError> {
+    if let Ok(number) = if name == "root" { Ok(0) } else { name.parse() } {
+        return Ok((number, number));
+    }
+    let bytes = root
+        .resolve(Path::new(file))?
+        .1
+        .map_or(Ok(Vec::new()), |node| read_bounded(node.open()?, DATABASE_MAX))?;
+    let found = String::from_utf8_lossy(&bytes).lines().find_map(|line| {
+        let mut fields =
+            line.strip_prefix(name)?.strip_prefix(':')?.split(':').skip(1).map(|field| field.parse().ok());
+        Some((fields.next()??, fields.next().flatten().unwrap_or(0)))
+    });
+    Ok(found
+        .ok_or(format!("the image has no {name} in {file}: add it before this step, or write a number"))?)
+}
+
+/// What chmod makes of a file's mode.
+pub fn mode(text: &str, before: u32) -> Option<u32> {
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        return u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
+    }
+    let searched = if before & libc::S_IFMT == libc::S_IFDIR || before & 0o111 != 0 { 0o111 } else { 0 };
+    let bits = |letters: &str, table: &[(char, u32)]| {
+        letters
+            .chars()
+            .try_fold(0, |all, letter| Some(all | table.iter().find(|(known, _)| *known == letter)?.1))
+    };
+    text.split(',').try_fold(before & 0o7777, |mode, clause| {
+        let (who, what) = clause.split_at(clause.find(['+', '-', '='])?);
+        let who = bits(
+            if who.is_empty() { "a" } else { who },
+            &[('u', 0o4700), ('g', 0o2070), ('o', 0o1007), ('a', 0o7777)],
+        )?;
+        let rights = who
+            & bits(
+                &what[1..],
+                &[('r', 0o444), ('w', 0o222), ('x', 0o111), ('X', searched), ('s', 0o6000), ('t', 0o1000)],
+            )?;
+        Some(match &what[..1] {
+            "+" => mode | rights,
+            "-" => mode & !rights,
+            _ => mode & !who | rights,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modes_are_numbers_or_letters() {
+        let modes = ["4755", "+x", "u=rwX,go=rX", "g-w", "888", "x"].map(|text| mode(text, 0o660));
+        assert_eq!(modes, [Some(0o4755), Some(0o771), Some(0o644), Some(0o640), None, None]);
+        assert_eq!(mode("go=rX", libc::S_IFDIR | 0o700), Some(0o755));
+    }
+}

@@ -1,0 +1,177 @@
+//! An image in the making: its layers and its configuration.
+//!
+//! Decides how both are written. The same steps give the same bytes, so an image that is built again has the same id.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{Made, StepError};
+use crate::dockerfile::ignore::clean;
+use crate::dockerfile::words::{Scope, Variables};
+use crate::manifest::{LAYERS_MAX, OCI_MANIFEST, go_architecture};
+use crate::{Digest, ImageStore, Loaded};
+
+const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+#[derive(Clone, Default)]
+pub struct Draft {
+    /// How its containers run: Env, Cmd and the like.
+    pub settings: Map<String, Value>,
+    pub author: Option<String>,
+    created: Option<String>,
+    history: Vec<Value>,
+    layers: Vec<Blob>,
+    diff_ids: Vec<Digest>,
+    /// The values of ARG, which the image does not keep.
+    pub(super) args: Variables,
+    /// Cmd is this stage's, not its base's.
+    pub(super) has_own_command: bool,
+}
+
+#[derive(Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Blob {
+    media_type: String,
+    digest: Digest,
+    size: u64,
+}
+
+#[derive(Deserialize)]
+struct Document {
+    config: Option<Map<String, Value>>,
+    history: Option<Vec<Value>>,
+    author: Option<String>,
+    created: Option<String>,
+}
+
+impl Draft {
+    /// Begins with an image of the store.
+    pub fn of(store: &ImageStore, manifest: &Digest) -> Result<Draft, StepError> {
+        let manifest = store.manifest(manifest)?;
+        let Document { config, history, author, created } =
+            serde_json::from_slice(&store.document(&manifest.config.digest)?).map_err(io::Error::from)?;
+        let layers = manifest.layers.iter().map(|layer| {
+            let packing = ["gzip", "zstd"].iter().find(|packing| layer.media_type.ends_with(*packing));
+            let media_type = packing.map_or(LAYER.into(), |packing| format!("{LAYER}+{packing}"));
+            Blob { media_type, digest: layer.digest, size: layer.size }
+        });
+        // Others count on a line of history for each layer.
+        let mut history = history.unwrap_or_default();
+        let told = history.iter().filter(|line| line["empty_layer"] != true).count();
+        history.extend(
+            (told..manifest.layers.len())
+                .map(|_| json!({"created": created.as_deref().unwrap_or("1970-01-01T00:00:00Z")})),
+        );
+        let (settings, diff_ids) = (config.unwrap_or_default(), store.config(&manifest)?.diff_ids);
+        Ok(Draft {
+            settings,
+            author,
+            created,
+            history,
+            layers: layers.collect(),
+            diff_ids,
+            ..Draft::default()
+        })
+    }
+
+    /// A stage begins with it: the instructions that it has left for that.
+    pub(super) fn begin(&mut self) -> Vec<String> {
+        self.has_own_command = false;
+        if !self.list("Env").iter().any(|line| line.starts_with("PATH=")) {
+            self.set_variable("PATH", PATH);
+        }
+        let triggers = self.list("OnBuild");
+        self.settings.remove("OnBuild");
+        triggers
+    }
+
+    /// Adds a line of history, and what its step has made.
+    pub fn push(&mut self, mut line: Value, made: Option<Made>) -> Result<(), String> {
+        self.created = made.map(|made| made.created.to_string()).or(self.created.take());
+        line["created"] = self.created();
+        match made.and_then(|made| made.layer) {
+            Some(_) if self.layers.len() == LAYERS_MAX => {
+                return Err(format!("an image has {LAYERS_MAX} layers at most: join some steps"));
+            }
+            Some(layer) => {
+                self.layers.push(Blob {
+                    media_type: format!("{LAYER}+gzip"),
+                    digest: layer.blob,
+                    size: layer.size,
+                });
+                self.diff_ids.push(layer.diff);
+            }
+            None => line["empty_layer"] = json!(true),
+        }
+        self.history.push(line);
+        Ok(())
+    }
+
+    fn created(&self) -> Value {
+        self.created.as_ref().map_or(json!(jiff::Timestamp::UNIX_EPOCH), |created| json!(created))
+    }
+
+    /// Puts its configuration and manifest into the store.
+    pub fn seal(&self, store: &ImageStore) -> io::Result<Loaded> {
+        let (digest, size) = store.put_document(&json!({
+            "architecture": go_architecture(), "os": "linux", "created": self.created(), "author": self.author.as_deref().unwrap_or(""),
+            "config": self.settings, "history": self.history, "rootfs": {"type": "layers", "diff_ids": self.diff_ids},
+        }))?;
+        let config = Blob { media_type: "application/vnd.oci.image.config.v1+json".into(), digest, size };
+        let manifest =
+            json!({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": config, "layers": self.layers});
+        let manifest = store.put_document(&manifest)?;
+        let blobs = [manifest, (digest, size)]
+            .into_iter()
+            .chain(self.layers.iter().map(|layer| (layer.digest, layer.size)));
+        Ok(Loaded { name: None, manifest: manifest.0, index: None, blobs: blobs.collect() })
+    }
+
+    pub(super) fn diff_ids(&self) -> &[Digest] {
+        &self.diff_ids
+    }
+
+    pub(super) fn text(&self, setting: &str) -> &str {
+        self.settings.get(setting).and_then(Value::as_str).unwrap_or("")
+    }
+
+    pub(super) fn list(&self, setting: &str) -> Vec<String> {
+        self.settings.get(setting).and_then(|list| Vec::deserialize(list).ok()).unwrap_or_default()
+    }
+
+    /// Sets one key of a setting that is a map.
+    pub(super) fn insert(&mut self, setting: &str, key: &str, value: Value) {
+        let mut map = self.settings.remove(setting).filter(Value::is_object).unwrap_or_default();
+        map[key] = value;
+        self.settings.insert(setting.into(), map);
+    }
+
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.args.remove(name);
+        let (mut lines, start) = (self.list("Env"), format!("{name}="));
+        match lines.iter_mut().find(|line| line.starts_with(&start)) {
+            Some(line) => *line = start + value,
+            None => lines.push(start + value),
+        }
+        self.settings.insert("Env".into(), json!(lines));
+    }
+
+    /// The variables of the next instruction: of an ENV and an ARG of one name the later counts, as with BuildKit.
+    pub(super) fn scope(&self, escape: char) -> Scope {
+        let lines = self.list("Env");
+        let set = lines
+            .iter()
+            .filter_map(|line| line.split_once('='))
+            .map(|(name, value)| (name.into(), value.into()));
+        Scope { variables: set.chain(self.args.clone()).collect(), escape }
+    }
+
+    /// The absolute path that an instruction means.
+    pub(super) fn path(&self, path: &str) -> PathBuf {
+        Path::new("/").join(clean(&Path::new(self.text("WorkingDir")).join(path)))
+    }
+}

@@ -1,0 +1,269 @@
+//! RUN: the container that an instruction asks for.
+//!
+//! Decides its command, variables and mounts. What is bound is a copy, so nothing that it writes there lasts. Secrets are no part of a
+//! step's key.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::sources::{self, Tree};
+use super::{Build, Draft, Made, StepError, flag, stages};
+use crate::dockerfile::Instruction;
+use crate::dockerfile::ignore::Ignore;
+use crate::dockerfile::words::{self, Scope, Variables};
+use crate::layer::pack::{self, Entry};
+use crate::{Digest, files, layer};
+
+/// Where a heredoc lies that names its own interpreter.
+const SCRIPT: &str = "/dev/heredoc";
+
+/// A container to run. User and directory are its image's.
+pub struct Run {
+    pub image: Digest,
+    pub command: Vec<String>,
+    pub env: Variables,
+    pub mounts: Vec<Mount>,
+    pub has_network: bool,
+}
+
+pub struct Mount {
+    pub source: Source,
+    pub target: PathBuf,
+    pub read_only: bool,
+}
+
+pub enum Source {
+    Path(PathBuf),
+    /// A directory that later builds find again.
+    Cache {
+        id: String,
+        is_shared: bool,
+        mode: u32,
+        owner: (u32, u32),
+    },
+    /// A file that touches no disk.
+    Secret {
+        bytes: Vec<u8>,
+        mode: u32,
+        owner: (u32, u32),
+    },
+    Memory {
+        size: Option<u64>,
+    },
+}
+
+/// What the `--mount` flags of a step ask for.
+#[derive(Default)]
+struct Mounts {
+    all: Vec<Mount>,
+    /// What is to be copied where, and whether owners stay.
+    copies: Vec<(Tree, PathBuf, bool)>,
+    env: Variables,
+    /// What the step depends on.
+    inputs: Vec<Value>,
+}
+
+impl Build<'_> {
+    pub(super) fn run(&self, draft: &Draft, step: &Instruction, scope: &Scope) -> Result<Made, StepError> {
+        let (scratch, mut mounts) = (self.store.scratch()?, Mounts::default());
+        for (number, text) in step.flag("mount").enumerate() {
+            self.mount(
+                draft,
+                &Options::parse(&scope.word(text)?)?,
+                scratch.0.join(number.to_string()),
+                &mut mounts,
+            )?;
+        }
+        let has_network = match flag(step, scope, "network")?.as_deref() {
+            None | Some("default") => true,
+            Some("none") => false,
+            Some(other) => {
+                return Err(format!(
+                    "a Dockerfile cannot ask for --network={other}: 'skein build --network={other}' can"
+                )
+                .into());
+            }
+        };
+        let command = match (&step.heredocs[..], words::split(&step.rest, step.escape).len()) {
+            ([script], 1) if script.body.starts_with("#!") => {
+                let path = scratch.0.join("script");
+                files::replace(&path, script.body.as_bytes(), 0o755)?;
+                mounts.all.push(Mount { source: Source::Path(path), target: SCRIPT.into(), read_only: true });
+                mounts.inputs.push(json!(script.body));
+                vec![SCRIPT.into()]
+            }
+            ([script], 1) => draft.command(&script.body),
+            _ => draft.command(&step.with_heredocs()),
+        };
+        let inputs = json!([
+            "RUN",
+            command,
+            scope.variables,
+            draft.text("User"),
+            draft.path(""),
+            mounts.inputs,
+            has_network
+        ]);
+        self.cached(draft, inputs, || {
+            mounts
+                .copies
+                .into_iter()
+                .try_for_each(|(tree, to, keeps_owners)| copy(tree, &to, keeps_owners))?;
+            let proxies = self.wish.args.clone().into_iter().filter(|(name, _)| stages::is_proxy(name));
+            let env = proxies.chain(scope.variables.clone()).chain(mounts.env).collect();
+            let image = draft.seal(self.store)?.manifest;
+            Ok(self.machine.run(Run { image, command, env, mounts: mounts.all, has_network })?)
+        })
+    }
+
+    /// `own` is a path that is free for it.
+    fn mount(
+        &self,
+        draft: &Draft,
+        options: &Options,
+        own: PathBuf,
+        mounts: &mut Mounts,
+    ) -> Result<(), StepError> {
+        mounts.inputs.push(json!(options.0));
+        let (kind, from) = (options.get("type").unwrap_or("bind"), options.get("from"));
+        let mut target = options.get("target").map(|target| draft.path(target));
+        let owner = (options.number("uid", 10, 0)?, options.number("gid", 10, 0)?);
+        let source = match kind {
+            "bind" => {
+                let path = options.get("source").unwrap_or("/");
+                let found = sources::find(&self.files_from(from)?, path, from)?.pop();
+                let tree =
+                    sources::tree(found.ok_or(format!("nothing is called {path}"))?.1, &Ignore::default())?;
+                mounts.inputs.push(json!(self.sum(&tree, from.is_some())?));
+                mounts.copies.push((tree, own.clone(), from.is_some()));
+                Source::Path(own)
+            }
+            "cache" if from.is_some() => {
+                return Err("a cache begins empty here: leave out from=".to_string().into());
+            }
+            "cache" => {
+                let id = options
+                    .get("id")
+                    .map(PathBuf::from)
+                    .or(target.clone())
+                    .unwrap_or_default()
+                    .display()
+                    .to_string();
+                let is_shared = options.get("sharing").is_none_or(|sharing| sharing == "shared");
+                Source::Cache { id, is_shared, mode: options.number("mode", 8, 0o755)?, owner }
+            }
+            "tmpfs" => Source::Memory {
+                size: options
+                    .get("size")
+                    .map(|text| size(text).ok_or(format!("size={text}: write it as 64m")))
+                    .transpose()?,
+            },
+            "secret" => {
+                let named = options
+                    .get("id")
+                    .or(options.get("source"))
+                    .or(options.get("target").and_then(|path| path.rsplit('/').next()));
+                let id = named.ok_or("a secret needs id=NAME".to_string())?;
+                let bytes = match self.wish.secrets.get(id) {
+                    Some(bytes) => bytes.clone(),
+                    None if options.is("required") => {
+                        return Err(format!(
+                            "the secret {id} is needed: give it by --secret id={id},src=FILE"
+                        )
+                        .into());
+                    }
+                    None => return Ok(()),
+                };
+                // What was made without it does not count.
+                mounts.inputs.push(json!("given"));
+                if let Some(name) = options.get("env") {
+                    mounts.env.insert(name.into(), String::from_utf8_lossy(&bytes).into());
+                    if target.is_none() {
+                        return Ok(());
+                    }
+                }
+                target.get_or_insert(Path::new("/run/secrets").join(id));
+                Source::Secret { bytes, mode: options.number("mode", 8, 0o400)?, owner }
+            }
+            _ => {
+                return Err(format!(
+                    "there is no mount of type {kind} here, only bind, cache, secret and tmpfs"
+                )
+                .into());
+            }
+        };
+        let read_only = options.is("ro")
+            || kind == "secret"
+            || kind == "bind" && !options.is("rw") && options.get("ro").is_none();
+        mounts.all.push(Mount {
+            source,
+            target: target.ok_or("a mount needs target=PATH".to_string())?,
+            read_only,
+        });
+        Ok(())
+    }
+}
+
+/// `type=cache,target=/x,ro`
+struct Options(Variables);
+
+impl Options {
+    fn parse(text: &str) -> Result<Options, String> {
+        let pairs = text.split(',').map(|part| part.split_once('=').unwrap_or((part, "true"))).map(
+            |(name, value)| {
+                let name = match name {
+                    "target" | "dst" | "destination" => "target",
+                    "source" | "src" => "source",
+                    "ro" | "readonly" => "ro",
+                    "rw" | "readwrite" => "rw",
+                    "type" | "from" | "id" | "sharing" | "mode" | "uid" | "gid" | "size" | "required"
+                    | "env" | "z" | "Z" => name,
+                    _ => return Err(format!("--mount has no option {name:?}")),
+                };
+                Ok((name.into(), value.into()))
+            },
+        );
+        pairs.collect::<Result<_, _>>().map(Options)
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn is(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| value != "false")
+    }
+
+    fn number(&self, name: &str, radix: u32, default: u32) -> Result<u32, String> {
+        self.get(name).map_or(Ok(default), |text| {
+            u32::from_str_radix(text, radix).map_err(|_| format!("{name}={text} is no number"))
+        })
+    }
+}
+
+fn size(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let power = "bkmg".find(unit.chars().next().unwrap_or('b').to_ascii_lowercase())?;
+    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}
+
+/// Copies by way of an archive, so that files are as COPY would make them.
+fn copy(tree: Tree, to: &Path, keeps_owners: bool) -> io::Result<()> {
+    let (name, archive) = (Path::new(to.file_name().unwrap_or_default()), to.with_extension("tar"));
+    let entries = tree.into_iter().map(|(path, node)| {
+        let entry = if keeps_owners {
+            Entry::of(node)
+        } else {
+            Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node }
+        };
+        (name.iter().chain(&path).collect(), entry)
+    });
+    pack::write(&entries.collect(), BufWriter::new(File::create(&archive)?))?.flush()?;
+    layer::unpack(BufReader::new(File::open(&archive)?), to.parent().unwrap_or(to), &[])
+        .map_err(io::Error::other)?;
+    files::remove_file(&archive)
+}

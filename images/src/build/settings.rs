@@ -1,0 +1,119 @@
+//! The instructions that change how an image's containers run, and no file.
+//!
+//! Decides what each writes into the configuration. Pure.
+
+use jiff::SignedDuration;
+use serde_json::{Value, json};
+
+use super::Draft;
+use crate::config::parse_signal;
+use crate::dockerfile::{self, Instruction, words};
+
+impl Draft {
+    /// Follows such instructions, as `commit --change` gives them.
+    pub fn change(&mut self, text: &str) -> Result<(), String> {
+        dockerfile::parse(text).map_err(|error| error.why)?.iter().try_for_each(|step| self.set(step))
+    }
+
+    pub(super) fn set(&mut self, step: &Instruction) -> Result<(), String> {
+        let (scope, rest) = (self.scope(step.escape), step.rest.as_str());
+        match step.keyword {
+            "ENV" => scope.pairs(rest)?.iter().for_each(|(name, value)| self.set_variable(name, value)),
+            "LABEL" => {
+                scope.pairs(rest)?.iter().for_each(|(name, value)| self.insert("Labels", name, json!(value)))
+            }
+            "VOLUME" => scope.list(rest)?.iter().for_each(|path| self.insert("Volumes", path, json!({}))),
+            "EXPOSE" => {
+                for word in scope.word(rest)?.split_whitespace() {
+                    let ports =
+                        ports(word).ok_or(format!("{word} is no port: write 80, 53/udp or 8000-8010"))?;
+                    ports.iter().for_each(|port| self.insert("ExposedPorts", port, json!({})));
+                }
+            }
+            "MAINTAINER" => self.author = Some(rest.into()),
+            "USER" => self.put("User", json!(scope.word(rest)?)),
+            "WORKDIR" => self.put("WorkingDir", json!(self.path(&scope.word(rest)?))),
+            "STOPSIGNAL" => {
+                let signal = scope.word(rest)?;
+                parse_signal(&signal)
+                    .ok_or(format!("{signal} is no signal: SIGTERM and SIGQUIT are some"))?;
+                self.put("StopSignal", json!(signal));
+            }
+            "SHELL" => {
+                let shell = words::json(rest).filter(|words| !words.is_empty());
+                self.put("Shell", json!(shell.ok_or(r#"SHELL takes a list such as ["/bin/bash", "-c"]"#)?));
+            }
+            "CMD" => {
+                self.has_own_command = true;
+                self.put("Cmd", json!(self.command(rest)));
+            }
+            "ENTRYPOINT" => {
+                // The base's arguments were for another program.
+                if !self.has_own_command {
+                    self.settings.remove("Cmd");
+                }
+                self.put("Entrypoint", json!(self.command(rest)));
+            }
+            "HEALTHCHECK" => self.put("Healthcheck", health_check(step)?),
+            "ONBUILD" => {
+                let trigger = step.with_heredocs();
+                let inner = dockerfile::parse(&trigger).map_err(|error| error.why)?;
+                if let Some(wrong) =
+                    inner.iter().find(|inner| matches!(inner.keyword, "ONBUILD" | "FROM" | "MAINTAINER"))
+                {
+                    return Err(format!("{} cannot follow ONBUILD", wrong.keyword));
+                }
+                self.put("OnBuild", json!([self.list("OnBuild"), vec![trigger]].concat()));
+            }
+            other => {
+                return Err(format!(
+                    "{other} cannot stand here: CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER, WORKDIR and the like can"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, setting: &str, value: Value) {
+        self.settings.insert(setting.into(), value);
+    }
+
+    /// A list in JSON as it is; anything else is for the shell.
+    pub(super) fn command(&self, text: &str) -> Vec<String> {
+        let shell = Some(self.list("Shell")).filter(|shell| !shell.is_empty());
+        words::json(text).unwrap_or_else(|| {
+            [shell.unwrap_or(vec!["/bin/sh".into(), "-c".into()]), vec![text.into()]].concat()
+        })
+    }
+}
+
+fn ports(word: &str) -> Option<Vec<String>> {
+    // Of `8080:80` the machine's port means nothing.
+    let word = word.rsplit(':').next()?.to_lowercase();
+    let (range, protocol) = word.split_once('/').unwrap_or((&word, "tcp"));
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let range = first.parse::<u16>().ok()?..=last.parse().ok()?;
+    (["tcp", "udp", "sctp"].contains(&protocol) && !range.is_empty())
+        .then(|| range.map(|port| format!("{port}/{protocol}")).collect())
+}
+
+fn health_check(step: &Instruction) -> Result<Value, String> {
+    let (word, command) = words::first(&step.rest, step.escape);
+    let test = match (word.to_uppercase().as_str(), words::json(command)) {
+        ("NONE", _) => json!(["NONE"]),
+        ("CMD", Some(words)) => json!([vec!["CMD".into()], words].concat()),
+        ("CMD", None) if !command.is_empty() => json!(["CMD-SHELL", command]),
+        _ => return Err("write HEALTHCHECK CMD COMMAND, or HEALTHCHECK NONE".into()),
+    };
+    let mut check = json!({"Test": test});
+    for (flag, value) in &step.flags {
+        let field: String = flag.split('-').map(|part| part[..1].to_uppercase() + &part[1..]).collect();
+        let number = match flag.as_str() {
+            "retries" => value.parse().ok(),
+            _ => value.parse::<SignedDuration>().ok().and_then(|time| u64::try_from(time.as_nanos()).ok()),
+        };
+        check[field] =
+            json!(number.ok_or(format!("--{flag}={value}: write times as 30s or 1m30s, and retries as 3"))?);
+    }
+    Ok(check)
+}

@@ -1,0 +1,105 @@
+//! The files that a step reads: which a pattern means, and a digest of all that matters of them.
+//!
+//! Decides that names, bytes, modes and attributes matter, and times do not: a fresh checkout on another machine finds the cache.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use sha2::{Digest as _, Sha256};
+
+use super::{Build, StepError};
+use crate::Digest;
+use crate::dockerfile::ignore::{Ignore, clean, pattern};
+use crate::layer::pack::xattrs;
+use crate::layer::view::Node;
+
+const SUMS_MAX: usize = 200_000;
+/// A file that changed within so many seconds may change again without another time.
+const SETTLED_SECONDS: i64 = 2;
+
+/// Device, inode, size, and the time of the last change.
+type Identity = (u64, u64, u64, i64, i64);
+
+/// The digests of files that earlier builds have read.
+#[derive(Default)]
+pub struct Sums(Mutex<BTreeMap<Identity, Digest>>);
+
+impl Sums {
+    fn of(&self, node: &Node, now_seconds: i64) -> io::Result<Digest> {
+        let stat = &node.stat;
+        let identity = (stat.dev(), stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
+        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(sum) = known().get(&identity) {
+            return Ok(*sum);
+        }
+        let sum = Digest::of(format!("{} {:?}", Digest::of_reader(node.open()?)?, xattrs(node)?).as_bytes());
+        let mut known = known();
+        if known.len() >= SUMS_MAX {
+            known.clear();
+        }
+        known.extend((stat.ctime() + SETTLED_SECONDS < now_seconds).then_some((identity, sum)));
+        Ok(sum)
+    }
+}
+
+/// A file, or a directory and all that is in it, by paths from there: the first one's is empty.
+pub type Tree = Vec<(PathBuf, Node)>;
+
+pub fn tree(top: Node, without: &Ignore) -> io::Result<Tree> {
+    let (mut all, mut next) = (vec![(PathBuf::new(), top)], 0);
+    while let Some((path, node)) = all.get(next) {
+        let inside = node.children()?.into_iter().map(|child| (path.join(child.name()), child));
+        all.extend(inside.filter(|(path, _)| !without.hides(path)).collect::<Vec<_>>());
+        next += 1;
+    }
+    Ok(all)
+}
+
+/// What a path or a pattern means, each with the path that it was found by. A pattern may mean nothing.
+pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf, Node)>, StepError> {
+    let path = clean(Path::new(text));
+    if let (_, Some(node)) = root.resolve(&path)? {
+        return Ok(vec![(path, node)]);
+    }
+    if !text.contains(['*', '?', '[']) {
+        let place = from.unwrap_or("the build's directory, or .dockerignore leaves it out");
+        return Err(format!("{text} is not in {place}").into());
+    }
+    let mut found = vec![(PathBuf::new(), root.clone())];
+    for part in &path {
+        let pattern = pattern(&part.to_string_lossy())?;
+        for (above, node) in std::mem::take(&mut found) {
+            if part == "**" {
+                let all = tree(node, &Ignore::default())?.into_iter().filter(|(_, node)| node.stat.is_dir());
+                found.extend(all.map(|(path, node)| (above.join(path), node)));
+                continue;
+            }
+            for child in
+                node.children()?.into_iter().filter(|child| pattern.matches(&child.name().to_string_lossy()))
+            {
+                found.push((above.join(child.name()), root.resolve(&child.path)?.1.unwrap_or(child)));
+            }
+        }
+    }
+    Ok(found)
+}
+
+impl Build<'_> {
+    pub(super) fn sum(&self, tree: &Tree, with_owners: bool) -> io::Result<Digest> {
+        let (mut hasher, now) = (Sha256::new(), self.machine.now().as_second());
+        // A directory stands for what is in it.
+        for (path, node) in tree.iter().skip(usize::from(tree[0].1.stat.is_dir())) {
+            let stat = &node.stat;
+            let bytes = stat.is_file().then(|| self.sums.of(node, now)).transpose()?;
+            let target = stat.is_symlink().then(|| node.target()).transpose()?;
+            hasher.update(format!(
+                "{:?}",
+                (path, stat.mode(), with_owners.then(|| (stat.uid(), stat.gid())), bytes, target)
+            ));
+        }
+        Ok(Digest::from_bytes(hasher.finalize().into()))
+    }
+}

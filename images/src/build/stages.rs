@@ -1,0 +1,214 @@
+//! A Dockerfile's stages: what each begins with, and which of them the target needs.
+//!
+//! Decides their order and the images that must be there, before anything runs. Pure.
+
+use std::collections::BTreeSet;
+
+use super::Wish;
+use crate::dockerfile::words::{self, Scope, Variables};
+use crate::dockerfile::{self, Instruction, LineError};
+use crate::manifest::go_architecture;
+
+const STAGES_MAX: usize = 500;
+
+#[derive(Debug, Clone)]
+pub(super) enum Base {
+    Scratch,
+    Stage(usize),
+    Image(String),
+}
+
+pub(super) struct Stage {
+    name: Option<String>,
+    pub from: Instruction,
+    pub base: Base,
+    pub steps: Vec<Instruction>,
+}
+
+#[derive(Default)]
+pub struct Recipe {
+    /// The values of ARG before the first FROM.
+    pub(super) globals: Variables,
+    pub(super) stages: Vec<Stage>,
+    /// The stages to build, each after those that it needs.
+    pub(super) order: Vec<usize>,
+    /// The images that they name, each with a line that does.
+    pub images: Vec<(String, usize)>,
+    /// Values that were given for no ARG.
+    pub unused: Vec<String>,
+}
+
+impl Recipe {
+    pub fn of(wish: &Wish) -> Result<Recipe, LineError> {
+        let mut recipe = Recipe { globals: platform(), ..Recipe::default() };
+        recipe.unused = wish
+            .args
+            .keys()
+            .filter(|name| !is_proxy(name) && !wish.dockerfile.contains(*name))
+            .cloned()
+            .collect();
+        for step in dockerfile::parse(&wish.dockerfile)? {
+            recipe.take(&step, wish).map_err(|why| step.wrong(why))?;
+        }
+        let names: Vec<&str> = recipe.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
+        let target = match &wish.target {
+            Some(name) => {
+                let others = if names.is_empty() { "none with a name".into() } else { names.join(", ") };
+                recipe.find(name).ok_or(format!("there is no stage {name}; there are: {others}"))
+            }
+            None => recipe.stages.len().checked_sub(1).ok_or("there is no FROM in it".into()),
+        };
+        recipe.visit(target.map_err(|why| LineError { line: 0, why })?, wish, &mut BTreeSet::new())?;
+        Ok(recipe)
+    }
+
+    fn take(&mut self, step: &Instruction, wish: &Wish) -> Result<(), String> {
+        let scope = Scope { variables: self.globals.clone(), escape: step.escape };
+        match (step.keyword, self.stages.last_mut()) {
+            ("FROM", _) => {
+                let (base, name) = match &scope.list(&step.rest)?[..] {
+                    [base] => (base.clone(), None),
+                    [base, word, name] if word.eq_ignore_ascii_case("as") => {
+                        (base.clone(), Some(name.clone()))
+                    }
+                    _ => return Err("write FROM IMAGE, or FROM IMAGE AS NAME".into()),
+                };
+                if let Some(name) = name.as_ref().filter(|name| self.find(name).is_some()) {
+                    return Err(format!("there is a stage {name} already"));
+                }
+                if self.stages.len() == STAGES_MAX {
+                    return Err(format!("a Dockerfile has {STAGES_MAX} stages at most"));
+                }
+                self.stages.push(Stage {
+                    name,
+                    base: self.named(&base),
+                    from: step.clone(),
+                    steps: Vec::new(),
+                });
+            }
+            (_, Some(stage)) => stage.steps.push(step.clone()),
+            ("ARG", None) => self.globals.extend(declare(step, &scope, &wish.args, &scope.variables)?),
+            (_, None) => return Err("only ARG may stand before the first FROM".into()),
+        }
+        Ok(())
+    }
+
+    fn find(&self, name: &str) -> Option<usize> {
+        self.stages
+            .iter()
+            .position(|stage| stage.name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name)))
+    }
+
+    /// A stage by its name or number, else an image.
+    pub(super) fn named(&self, name: &str) -> Base {
+        match self.find(name).or(name.parse().ok().filter(|index| *index < self.stages.len())) {
+            Some(index) => Base::Stage(index),
+            None if name == "scratch" => Base::Scratch,
+            None => Base::Image(name.into()),
+        }
+    }
+
+    /// What stands before the numbers of a stage's steps.
+    pub(super) fn title(&self, index: usize) -> String {
+        match &self.stages[index].name {
+            Some(name) => format!("{name} "),
+            None if self.stages.len() == 1 => String::new(),
+            None => format!("stage-{index} "),
+        }
+    }
+
+    fn visit(&mut self, index: usize, wish: &Wish, begun: &mut BTreeSet<usize>) -> Result<(), LineError> {
+        begun.insert(index);
+        for (line, base) in self.needs(&self.stages[index], wish)? {
+            match base {
+                Base::Stage(other) if self.order.contains(&other) => {}
+                Base::Stage(other) if begun.contains(&other) => {
+                    return Err(LineError { line, why: "this makes a stage need itself".into() });
+                }
+                Base::Stage(other) => self.visit(other, wish, begun)?,
+                Base::Image(name) if self.images.iter().all(|(known, _)| *known != name) => {
+                    self.images.push((name, line))
+                }
+                Base::Image(_) | Base::Scratch => {}
+            }
+        }
+        self.order.push(index);
+        Ok(())
+    }
+
+    fn needs(&self, stage: &Stage, wish: &Wish) -> Result<Vec<(usize, Base)>, LineError> {
+        let mut scope = Scope { variables: self.globals.clone(), escape: stage.from.escape };
+        let own = format!("linux/{}", go_architecture());
+        let asked = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.wrong(why))?;
+        if let Some(other) = asked.filter(|asked| !own.contains(asked) && !asked.starts_with(&own)) {
+            return Err(stage.from.wrong(format!("only {own} is built here, not {other}")));
+        }
+        let mut needs = vec![(stage.from.line, stage.base.clone())];
+        for step in &stage.steps {
+            if step.keyword == "ARG" {
+                scope.variables.extend(declare(step, &scope, &wish.args, &self.globals).unwrap_or_default());
+            }
+            let mounted = step
+                .flag("mount")
+                .flat_map(|mount| mount.split(','))
+                .filter_map(|part| part.strip_prefix("from="));
+            let names = step.flag("from").chain(mounted).filter_map(|name| scope.word(name).ok());
+            needs.extend(names.map(|name| (step.line, self.named(&name))));
+        }
+        Ok(needs)
+    }
+}
+
+/// The values that an ARG brings: what was given, else its default, else that of the same name before the first FROM.
+pub(super) fn declare(
+    step: &Instruction,
+    scope: &Scope,
+    given: &Variables,
+    globals: &Variables,
+) -> Result<Variables, String> {
+    let mut declared = Variables::new();
+    for word in words::split(&step.rest, step.escape) {
+        let (name, default) =
+            word.split_once('=').map_or((word, None), |(name, default)| (name, Some(default)));
+        let value = match (given.get(name), default) {
+            (None, Some(default)) => Some(scope.word(default)?),
+            (given, _) => given.or(globals.get(name)).cloned(),
+        };
+        declared.extend(value.map(|value| (name.into(), value)));
+    }
+    Ok(declared)
+}
+
+/// These reach RUN without an ARG, and the cache does not depend on them.
+pub(super) fn is_proxy(name: &str) -> bool {
+    ["http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"]
+        .contains(&name.to_lowercase().as_str())
+}
+
+fn platform() -> Variables {
+    let whole = format!("linux/{}", go_architecture());
+    let parts = [("PLATFORM", whole.as_str()), ("OS", "linux"), ("ARCH", go_architecture()), ("VARIANT", "")];
+    ["TARGET", "BUILD"]
+        .iter()
+        .flat_map(|side| parts.map(|(part, value)| (format!("{side}{part}"), value.into())))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_target_needs_is_built_or_pulled() {
+        let text = "ARG V=1\nFROM go:$V AS a\nFROM other AS b\nCOPY --from=b x y\nFROM scratch\nRUN --mount=from=tool,target=/t x\nCOPY --from=A x y";
+        let wish = |target: Option<&str>| Wish {
+            dockerfile: text.into(),
+            target: target.map(String::from),
+            ..Wish::default()
+        };
+        let recipe = Recipe::of(&wish(None)).unwrap();
+        assert_eq!((recipe.order, recipe.images), (vec![0, 2], vec![("tool".into(), 6), ("go:1".into(), 2)]));
+        assert_eq!(Recipe::of(&wish(Some("b"))).err().unwrap().line, 4, "it needs itself");
+        assert!(Recipe::of(&wish(Some("c"))).err().unwrap().why.ends_with("a, b"));
+    }
+}

@@ -1,0 +1,168 @@
+//! A Dockerfile's text as instructions: directives, comments, continued lines, flags and heredocs.
+//!
+//! Decides where an instruction begins and ends. Must not expand variables: their values depend on the build. Why no crate does this:
+//! docs/decisions/0013.
+
+pub(crate) mod ignore;
+#[cfg(test)]
+mod tests;
+pub(crate) mod words;
+
+/// Each instruction, and the flags that it takes.
+const KEYWORDS: [(&str, &[&str]); 18] = [
+    ("ADD", &["chown", "chmod", "link", "exclude", "checksum", "unpack"]),
+    ("ARG", &[]),
+    ("CMD", &[]),
+    ("COPY", &["from", "chown", "chmod", "link", "exclude", "parents"]),
+    ("ENTRYPOINT", &[]),
+    ("ENV", &[]),
+    ("EXPOSE", &[]),
+    ("FROM", &["platform"]),
+    ("HEALTHCHECK", &["interval", "timeout", "start-period", "start-interval", "retries"]),
+    ("LABEL", &[]),
+    ("MAINTAINER", &[]),
+    ("ONBUILD", &[]),
+    ("RUN", &["mount", "network"]),
+    ("SHELL", &[]),
+    ("STOPSIGNAL", &[]),
+    ("USER", &[]),
+    ("VOLUME", &[]),
+    ("WORKDIR", &[]),
+];
+
+/// What is wrong, and in which line; 0 where it is none's fault.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub struct LineError {
+    pub line: usize,
+    pub why: String,
+}
+
+#[derive(Debug, Clone)]
+pub struct Instruction {
+    pub line: usize,
+    pub keyword: &'static str,
+    pub flags: Vec<(String, String)>,
+    /// What follows the flags.
+    pub rest: String,
+    pub heredocs: Vec<Heredoc>,
+    /// All of it in one line, without heredocs.
+    pub text: String,
+    /// The file's escape character.
+    pub escape: char,
+}
+
+#[derive(Debug, Clone)]
+pub struct Heredoc {
+    pub name: String,
+    /// Its name was not in quotes.
+    pub expands: bool,
+    pub body: String,
+}
+
+pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let escape = escape(text)?;
+    let says = |(_, line): &(usize, &str)| !line.trim().is_empty() && !line.trim_start().starts_with('#');
+    let (mut lines, mut all) = ((1..).zip(text.lines()), Vec::new());
+    while let Some((line, mut piece)) = lines.find(says) {
+        let mut whole = String::new();
+        while let Some(continued) =
+            piece.trim_end().strip_suffix(escape).filter(|before| !before.ends_with(escape))
+        {
+            whole += continued;
+            piece = lines.find(says).map_or("", |(_, next)| next);
+        }
+        let read = Instruction::read(
+            (whole + piece).trim(),
+            line,
+            escape,
+            &mut lines.by_ref().map(|(_, text)| text),
+        );
+        all.push(read.map_err(|why| LineError { line, why })?);
+    }
+    Ok(all)
+}
+
+/// Directives stand before all else. `syntax` and `check` change nothing here.
+fn escape(text: &str) -> Result<char, LineError> {
+    let directives = text.lines().map_while(|line| line.trim().strip_prefix('#')?.split_once('='));
+    for (line, (name, value)) in (1..).zip(directives) {
+        match (name.trim().to_lowercase().as_str(), value.trim()) {
+            ("escape", "`") => return Ok('`'),
+            ("escape", "\\") | ("syntax" | "check", _) => {}
+            ("escape", _) => return Err(LineError { line, why: "the escape character is \\ or `".into() }),
+            _ => break,
+        }
+    }
+    Ok('\\')
+}
+
+impl Instruction {
+    fn read<'a>(
+        text: &str,
+        line: usize,
+        escape: char,
+        below: &mut impl Iterator<Item = &'a str>,
+    ) -> Result<Instruction, String> {
+        let (word, mut rest) = words::first(text, escape);
+        let found = KEYWORDS.into_iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
+        let (keyword, known) = found.ok_or_else(|| {
+            format!("unknown instruction {word:.40}: if it continues the line above, end that with {escape}")
+        })?;
+        let mut flags = Vec::new();
+        while !known.is_empty() && rest.starts_with("--") {
+            let (flag, after) = words::first(&rest[2..], escape);
+            let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
+            if !known.contains(&name) {
+                return Err(format!("{keyword} has no flag --{name} here, only --{}", known.join(", --")));
+            }
+            flags.push((name.into(), value.into()));
+            rest = after;
+        }
+        if rest.is_empty() {
+            return Err(format!("{keyword} needs something after it"));
+        }
+        let has_heredocs = matches!(keyword, "RUN" | "COPY" | "ADD" | "ONBUILD");
+        let openers = words::split(rest, escape).into_iter().filter(|_| has_heredocs).filter_map(opener);
+        let heredocs = openers.map(|opener| Heredoc::read(opener, below)).collect::<Result<_, _>>()?;
+        Ok(Instruction { line, keyword, flags, rest: rest.into(), heredocs, text: text.into(), escape })
+    }
+
+    /// The values of a flag.
+    pub fn flag(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.flags.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// What follows the flags, with the heredocs below it.
+    pub fn with_heredocs(&self) -> String {
+        self.heredocs
+            .iter()
+            .fold(self.rest.clone(), |text, Heredoc { name, body, .. }| format!("{text}\n{body}{name}"))
+    }
+
+    pub fn wrong(&self, why: impl ToString) -> LineError {
+        LineError { line: self.line, why: why.to_string() }
+    }
+}
+
+/// What follows `<<` in a word that opens a heredoc.
+pub(crate) fn opener(word: &str) -> Option<&str> {
+    let name = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
+    (!name.is_empty() && !name.contains(['<', ')'])).then_some(name)
+}
+
+impl Heredoc {
+    fn read<'a>(opener: &str, below: &mut impl Iterator<Item = &'a str>) -> Result<Heredoc, String> {
+        let written = opener.strip_prefix('-').unwrap_or(opener);
+        let (name, mut body) = (written.replace(['"', '\''], ""), String::new());
+        for line in below {
+            let line = if opener.starts_with('-') { line.trim_start_matches('\t') } else { line };
+            if line == name {
+                return Ok(Heredoc { expands: name == written, name, body });
+            }
+            body.extend([line, "\n"]);
+        }
+        Err(format!("the heredoc does not end: {name} must stand alone in a line"))
+    }
+}

@@ -1,0 +1,82 @@
+//! `.dockerignore`, and patterns for paths.
+//!
+//! Decides which paths are left out: the last line that matches a path, or a directory above it, counts.
+
+use std::path::{Component, Path, PathBuf};
+
+use glob::{MatchOptions, Pattern};
+
+const BY_NAMES: MatchOptions = MatchOptions {
+    case_sensitive: true,
+    require_literal_separator: true,
+    require_literal_leading_dot: false,
+};
+
+/// Patterns, and whether each leaves out or takes back in.
+#[derive(Default)]
+pub struct Ignore(Vec<(Pattern, bool)>);
+
+impl Ignore {
+    pub fn parse(text: &str) -> Result<Ignore, String> {
+        let lines =
+            text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')).map(str::trim);
+        let rules = lines.filter(|line| !line.is_empty()).map(|line| {
+            let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
+            Ok((pattern(&path.to_string_lossy())?, !line.starts_with('!')))
+        });
+        rules.collect::<Result<_, _>>().map(Ignore)
+    }
+
+    pub fn hides(&self, path: &Path) -> bool {
+        let above = || path.ancestors().filter(|path| !path.as_os_str().is_empty());
+        let matches =
+            |pattern: &Pattern| above().any(|path| pattern.matches_with(&path.to_string_lossy(), BY_NAMES));
+        self.0.iter().rfind(|(pattern, _)| matches(pattern)).is_some_and(|(_, hides)| *hides)
+    }
+
+    /// Whether something in a hidden directory may be taken back in.
+    pub fn may_spare(&self, directory: &Path) -> bool {
+        let fits = |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
+        self.0.iter().filter(|(_, hides)| !hides).map(|(pattern, _)| pattern.as_str()).any(|pattern| {
+            let is_deeper = pattern.split('/').count() > directory.iter().count();
+            pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(fits)
+        })
+    }
+}
+
+/// A pattern as Docker writes them: with `\` before a plain character, `[^…]`, and `**` within a name.
+pub fn pattern(text: &str) -> Result<Pattern, String> {
+    let (mut out, mut chars) = (String::new(), text.chars().peekable());
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => out += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
+            '^' if out.ends_with('[') => out.push('!'),
+            '*' if chars.next_if_eq(&'*').is_some() => {
+                let (begins, ends) =
+                    (out.is_empty() || out.ends_with('/'), chars.peek().is_none_or(|c| *c == '/'));
+                out += if begins && ends {
+                    "**"
+                } else if begins {
+                    "**/*"
+                } else {
+                    "*"
+                };
+            }
+            _ => out.push(c),
+        }
+    }
+    Pattern::new(&out).map_err(|error| format!("{text} is no pattern: {}", error.msg))
+}
+
+/// A path from the root, without `.` and `..`. Nothing is above the root.
+pub fn clean(path: &Path) -> PathBuf {
+    let mut clean = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => clean.push(name),
+            Component::ParentDir => drop(clean.pop()),
+            _ => {}
+        }
+    }
+    clean
+}

@@ -1,0 +1,173 @@
+//! Words of an instruction: quotes, escapes and variables, as Docker's reference describes them.
+//!
+//! Decides what a word means with given variables. A variable's value is text: it is never read again.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::str::Chars;
+
+/// `${A:-${B:-…}}`
+const DEPTH_MAX: usize = 32;
+/// Variables that double each other end here.
+const LENGTH_MAX: usize = 1 << 20;
+
+pub type Variables = BTreeMap<String, String>;
+
+/// The first word as it is written, and what follows it. Blanks within quotes end no word.
+pub fn first(text: &str, escape: char) -> (&str, &str) {
+    let (mut quote, mut is_escaped) = (None, false);
+    for (at, c) in text.char_indices() {
+        match c {
+            _ if std::mem::take(&mut is_escaped) => {}
+            _ if c == escape && quote != Some('\'') => is_escaped = true,
+            _ if quote == Some(c) => quote = None,
+            _ if quote.is_some() => {}
+            '"' | '\'' => quote = Some(c),
+            _ if c.is_whitespace() => return (&text[..at], text[at..].trim_start()),
+            _ => {}
+        }
+    }
+    (text, "")
+}
+
+pub fn split(text: &str, escape: char) -> Vec<&str> {
+    let all = std::iter::successors(Some(first(text, escape)), |(_, rest)| Some(first(rest, escape)));
+    all.map(|(word, _)| word).take_while(|word| !word.is_empty()).collect()
+}
+
+/// The form `["a", "b"]`.
+pub fn json(text: &str) -> Option<Vec<String>> {
+    serde_json::from_str(text).ok()
+}
+
+pub struct Scope {
+    pub variables: Variables,
+    pub escape: char,
+}
+
+/// Where text stands.
+#[derive(Clone, Copy, PartialEq)]
+enum Within {
+    Word,
+    Quotes,
+    Braces,
+    Heredoc,
+}
+
+type Text<'a> = Peekable<Chars<'a>>;
+
+impl Scope {
+    pub fn word(&self, text: &str) -> Result<String, String> {
+        self.read(&mut text.chars().peekable(), Within::Word, 0)
+    }
+
+    /// Quotes are text here.
+    pub fn heredoc(&self, text: &str) -> Result<String, String> {
+        self.read(&mut text.chars().peekable(), Within::Heredoc, 0)
+    }
+
+    /// Words between blanks, or a list in JSON.
+    pub fn list(&self, text: &str) -> Result<Vec<String>, String> {
+        match json(text) {
+            Some(words) => words.iter().map(|word| self.heredoc(word)).collect(),
+            None => split(text, self.escape).into_iter().map(|word| self.word(word)).collect(),
+        }
+    }
+
+    /// `A=1 B=2`, or the older `A all the rest`.
+    pub fn pairs(&self, text: &str) -> Result<Vec<(String, String)>, String> {
+        let (name, value) = first(text, self.escape);
+        if !name.contains('=') && !value.is_empty() {
+            return Ok(vec![(self.word(name)?, self.word(value)?)]);
+        }
+        let pairs = split(text, self.escape).into_iter().map(|word| match word.split_once('=') {
+            Some((name, value)) if !name.is_empty() => Ok((self.word(name)?, self.word(value)?)),
+            _ => Err(format!("{word} is not NAME=VALUE: put a value with blanks in quotes")),
+        });
+        pairs.collect()
+    }
+
+    fn read(&self, text: &mut Text<'_>, within: Within, depth: usize) -> Result<String, String> {
+        let mut out = String::new();
+        let is_bare = matches!(within, Within::Word | Within::Braces);
+        while let Some(c) = text.next() {
+            match (c, within) {
+                _ if depth > DEPTH_MAX || out.len() > LENGTH_MAX => {
+                    return Err("variables make this too long".into());
+                }
+                ('"', Within::Quotes) | ('}', Within::Braces) => return Ok(out),
+                ('$', _) => out += &self.variable(text, depth + 1)?,
+                ('"', _) if is_bare => out += &self.read(text, Within::Quotes, depth + 1)?,
+                ('\'', _) if is_bare && !text.clone().any(|c| c == '\'') => {
+                    return Err("a ' is not closed".into());
+                }
+                ('\'', _) if is_bare => out.extend(text.by_ref().take_while(|c| *c != '\'')),
+                _ if c == self.escape => {
+                    let is_special = |next: &char| {
+                        is_bare || [c, '$'].contains(next) || (*next, within) == ('"', Within::Quotes)
+                    };
+                    out.push(text.next_if(is_special).unwrap_or(c));
+                }
+                _ => out.push(c),
+            }
+        }
+        match within {
+            Within::Quotes => Err("a \" is not closed".into()),
+            Within::Braces => Err("a ${ is not closed".into()),
+            Within::Word | Within::Heredoc => Ok(out),
+        }
+    }
+
+    /// What stands behind a `$`.
+    fn variable(&self, text: &mut Text<'_>, depth: usize) -> Result<String, String> {
+        let has_braces = text.next_if_eq(&'{').is_some();
+        let name: String =
+            std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')).collect();
+        let known = self.variables.get(&name);
+        let value = known.cloned().unwrap_or_default();
+        if !has_braces || text.next_if_eq(&'}').is_some() {
+            return Ok(if name.is_empty() { "$".into() } else { value });
+        }
+        let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { known.is_some() };
+        let sign = text.next().unwrap_or('}');
+        let is_double = "#%/".contains(sign) && text.next_if_eq(&sign).is_some();
+        let word = self.read(text, Within::Braces, depth)?;
+        Ok(match (sign, is_set) {
+            ('-' | '?', true) => value,
+            ('-', false) | ('+', true) => word,
+            ('+', false) => String::new(),
+            ('?', false) => return Err(format!("{name} is not set: {word}")),
+            ('#' | '%', _) => trimmed(&value, &word, sign == '#', is_double).into(),
+            ('/', _) => {
+                let (old, new) = word.split_once('/').unwrap_or((&word, ""));
+                replaced(&value, old, new, is_double)
+            }
+            _ => return Err(format!("${{{name}…}} takes :- :+ :? # % and / only")),
+        })
+    }
+}
+
+/// Without the beginning, or the end, that a pattern matches.
+fn trimmed<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
+    let Ok(pattern) = glob::Pattern::new(pattern) else { return value };
+    let cuts = (0..=value.len()).filter_map(|at| value.split_at_checked(at));
+    let cuts = cuts.map(|(front, back)| if at_front { (front, back) } else { (back, front) });
+    let mut rests = cuts.filter(|(gone, _)| pattern.matches(gone)).map(|(_, rest)| rest);
+    if at_front == longest { rests.next_back() } else { rests.next() }.unwrap_or(value)
+}
+
+fn replaced(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
+    let mut out = String::new();
+    while let Some(c) = value.chars().next() {
+        let rest = trimmed(value, pattern, true, true);
+        if rest.len() == value.len() {
+            out.push(c);
+            value = &value[c.len_utf8()..];
+        } else if all {
+            (out, value) = (out + new, rest);
+        } else {
+            return out + new + rest;
+        }
+    }
+    out
+}

@@ -1,0 +1,81 @@
+//! What a container has changed of its image.
+//!
+//! Decides that neither the places of its mounts count, nor files that were only opened for writing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use super::pack::{Entries, Entry, xattrs};
+use super::view::Node;
+use crate::Digest;
+use crate::dockerfile::ignore::Ignore;
+
+#[derive(Default)]
+pub struct Changes {
+    pub(crate) entries: Entries,
+    added: BTreeSet<PathBuf>,
+    mounts: Vec<PathBuf>,
+}
+
+impl Changes {
+    /// Of overlayfs' `upper` directory over these layers, lowest first.
+    pub fn of(layers: &[PathBuf], upper: &Path, mounts: &[String]) -> io::Result<Changes> {
+        let now = Node::root(&[layers, &[upper.into()]].concat(), Ignore::default())?;
+        let before = (!layers.is_empty()).then(|| Node::root(layers, Ignore::default())).transpose()?;
+        let mounts = mounts.iter().filter_map(|path| Some(now.resolve(Path::new(path)).ok()?.0)).collect();
+        let mut changes = Changes { mounts, ..Changes::default() };
+        changes.compare(&now, before.as_ref())?;
+        Ok(changes)
+    }
+
+    /// As `docker diff` writes them: added, changed, deleted.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        self.entries.iter().map(|(path, entry)| match entry {
+            Entry::Deleted => format!("D /{}", path.display()),
+            _ if self.added.contains(path) => format!("A /{}", path.display()),
+            _ => format!("C /{}", path.display()),
+        })
+    }
+
+    /// What is in a directory of the upper layer.
+    fn compare(&mut self, now: &Node, before: Option<&Node>) -> io::Result<()> {
+        let had = before.map_or(Ok(Vec::new()), Node::children)?;
+        let mut had: BTreeMap<PathBuf, Node> =
+            had.into_iter().map(|node| (node.path.clone(), node)).collect();
+        for node in now.children()? {
+            let old = had.remove(&node.path);
+            if !node.is_beside(now) || self.mounts.contains(&node.path) || node.stat.file_type().is_socket() {
+                continue;
+            }
+            let count = self.entries.len();
+            if node.stat.is_dir() {
+                self.compare(&node, old.as_ref())?;
+            }
+            let differs = match &old {
+                _ if self.entries.len() > count => true,
+                Some(old) => !is_same(old, &node)?,
+                None => !self.mounts.iter().any(|mount| mount.starts_with(&node.path)),
+            };
+            if differs {
+                self.added.extend(old.is_none().then(|| node.path.clone()));
+                self.entries.insert(node.path.clone(), Entry::of(node));
+            }
+        }
+        self.entries.extend(had.into_keys().map(|path| (path, Entry::Deleted)));
+        Ok(())
+    }
+}
+
+fn is_same(old: &Node, new: &Node) -> io::Result<bool> {
+    let outside = |Node { stat, .. }: &Node| {
+        (stat.mode(), stat.uid(), stat.gid(), (!stat.is_dir()).then(|| (stat.len(), stat.mtime())))
+    };
+    if outside(old) != outside(new) || xattrs(old)? != xattrs(new)? {
+        return Ok(false);
+    }
+    // A new link needs its file in the same layer.
+    let is_alone = new.stat.is_file() && new.stat.nlink() == 1;
+    Ok(new.stat.is_dir() || is_alone && Digest::of_reader(old.open()?)? == Digest::of_reader(new.open()?)?)
+}

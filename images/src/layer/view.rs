@@ -1,0 +1,145 @@
+//! Files to read: the layers of an image as a container sees them, or a directory without what is ignored.
+//!
+//! Decides which layer has a name, and where links lead: never outside. Every path is opened without following any, so that whoever
+//! changes files meanwhile cannot lead it elsewhere.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, readlinkat};
+use xattr::FileExt;
+
+use super::DEPTH_MAX;
+use super::below::OPAQUE;
+use super::tree::LINKS_MAX;
+use crate::dockerfile::ignore::Ignore;
+use crate::inroot::open_real;
+
+/// A file of any kind.
+#[derive(Clone)]
+pub struct Node {
+    /// From the root, without links.
+    pub path: PathBuf,
+    pub stat: Metadata,
+    /// The layers that have it, the topmost first; several of a directory only.
+    layers: Vec<Rc<File>>,
+    ignore: Rc<Ignore>,
+}
+
+impl Node {
+    /// The root of these directories, lowest first. There is at least one.
+    pub fn root(layers: &[PathBuf], ignore: Ignore) -> io::Result<Node> {
+        let layers = layers
+            .iter()
+            .rev()
+            .map(|layer| File::open(layer).map(Rc::new))
+            .collect::<io::Result<Vec<_>>>()?;
+        let stat = layers.first().ok_or(io::ErrorKind::NotFound)?.metadata()?;
+        Ok(Node { path: PathBuf::new(), stat, layers, ignore: Rc::new(ignore) })
+    }
+
+    pub fn name(&self) -> &OsStr {
+        self.path.file_name().unwrap_or_default()
+    }
+
+    /// Whether both lie in the same layer.
+    pub fn is_beside(&self, other: &Node) -> bool {
+        Rc::ptr_eq(&self.layers[0], &other.layers[0])
+    }
+
+    /// A regular file or a directory.
+    pub fn open(&self) -> io::Result<File> {
+        if !self.stat.is_file() && !self.stat.is_dir() {
+            return Err(io::Error::other(format!("/{} is no regular file", self.path.display())));
+        }
+        Ok(open_real(&*self.layers[0], &self.path, OFlag::O_NONBLOCK)?.into())
+    }
+
+    /// Where a symlink leads.
+    pub fn target(&self) -> io::Result<OsString> {
+        Ok(readlinkat(open_real(&*self.layers[0], &self.path, OFlag::O_PATH)?, "")?)
+    }
+
+    pub fn child(&self, name: &OsStr) -> io::Result<Option<Node>> {
+        let (path, mut layers, mut top) = (self.path.join(name), Vec::new(), None);
+        if path.iter().count() > DEPTH_MAX {
+            return Err(Errno::ENAMETOOLONG.into());
+        }
+        for layer in self.layers.iter().filter(|_| self.stat.is_dir()) {
+            let stat = match open_real(&**layer, &path, OFlag::O_PATH) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                found => File::from(found?).metadata()?,
+            };
+            let (is_whiteout, is_dir) =
+                (stat.file_type().is_char_device() && stat.rdev() == 0, stat.is_dir());
+            if is_whiteout || top.is_some() && !is_dir {
+                break;
+            }
+            layers.push(layer.clone());
+            top.get_or_insert(stat);
+            if !is_dir
+                || self.layers.len() > 1
+                    && File::from(open_real(&**layer, &path, OFlag::O_DIRECTORY)?)
+                        .get_xattr(OPAQUE)?
+                        .is_some()
+            {
+                break;
+            }
+        }
+        let Some(stat) = top else { return Ok(None) };
+        let node = Node { path, stat, layers, ignore: self.ignore.clone() };
+        let is_seen = !self.ignore.hides(&node.path)
+            || self.ignore.may_spare(&node.path) && !node.children()?.is_empty();
+        Ok(is_seen.then_some(node))
+    }
+
+    /// In the order of their names.
+    pub fn children(&self) -> io::Result<Vec<Node>> {
+        let mut names = BTreeSet::new();
+        for layer in self.layers.iter().filter(|_| self.stat.is_dir()) {
+            let directory = open_real(&**layer, &self.path, OFlag::O_DIRECTORY)?;
+            for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
+                names.insert(entry?.file_name());
+            }
+        }
+        names.iter().filter_map(|name| self.child(name).transpose()).collect()
+    }
+
+    /// Follows a path from this root: where it leads, and what is there.
+    pub fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<Node>)> {
+        let (mut real, mut way, mut links) = (PathBuf::new(), Vec::<Option<Node>>::new(), 0);
+        let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+        while let Some(name) = rest.pop() {
+            match name.as_encoded_bytes() {
+                b"/" => (real, way) = (PathBuf::new(), Vec::new()),
+                b"." => {}
+                b".." => drop((real.pop(), way.pop())),
+                _ => match way
+                    .last()
+                    .map_or(Some(self), Option::as_ref)
+                    .map_or(Ok(None), |parent| parent.child(&name))?
+                {
+                    Some(link) if link.stat.is_symlink() => {
+                        links += 1;
+                        if links > LINKS_MAX {
+                            return Err(Errno::ELOOP.into());
+                        }
+                        rest.extend(Path::new(&link.target()?).iter().rev().map(OsStr::to_owned));
+                    }
+                    found => {
+                        real.push(name);
+                        way.push(found);
+                    }
+                },
+            }
+        }
+        Ok((real, way.pop().unwrap_or_else(|| Some(self.clone()))))
+    }
+}

@@ -1,0 +1,75 @@
+//! Blobs that are made here: layers and documents.
+//!
+//! Decides that layers are packed with gzip, which every registry and runtime takes, quickly before tightly.
+
+use std::io::{self, BufWriter, Write};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{ImageStore, StagedTree};
+use crate::layer::changes::Changes;
+use crate::layer::pack::{self, Entries};
+use crate::{Digest, files};
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Layer {
+    pub blob: Digest,
+    pub size: u64,
+    /// The digest of its archive before packing.
+    pub diff: Digest,
+}
+
+impl ImageStore {
+    /// A container's changes as a layer, if there are any.
+    pub fn put_changes(&self, changes: &Changes) -> io::Result<Option<Layer>> {
+        self.put_layer(&changes.entries)
+    }
+
+    pub(crate) fn put_layer(&self, entries: &Entries) -> io::Result<Option<Layer>> {
+        if entries.is_empty() {
+            return Ok(None);
+        }
+        let (mut upload, mut diff) = (self.upload()?, Sha256::new());
+        let mut gzip = GzEncoder::new(Sink(|bytes: &[u8]| upload.write(bytes)), Compression::fast());
+        let both = Sink(|bytes: &[u8]| {
+            diff.update(bytes);
+            gzip.write_all(bytes)
+        });
+        pack::write(entries, BufWriter::with_capacity(128 << 10, both))?.flush()?;
+        gzip.finish()?;
+        let blob = upload.digest();
+        let size = upload.finish(&blob).map_err(io::Error::other)?;
+        Ok(Some(Layer { blob, size, diff: Digest::from_bytes(diff.finalize().into()) }))
+    }
+
+    /// Its digest and size.
+    pub(crate) fn put_document(&self, document: &impl Serialize) -> io::Result<(Digest, u64)> {
+        let bytes = serde_json::to_vec(document)?;
+        let (digest, size) = (Digest::of(&bytes), bytes.len() as u64);
+        if !self.renew(&digest) {
+            self.put(&digest, size, bytes.as_slice()).map_err(io::Error::other)?;
+        }
+        Ok((digest, size))
+    }
+
+    /// An empty directory for a while.
+    pub(crate) fn scratch(&self) -> io::Result<StagedTree> {
+        let staged = StagedTree(self.stage());
+        files::open_dir(&staged.0).map(|()| staged)
+    }
+}
+
+struct Sink<F>(F);
+
+impl<F: FnMut(&[u8]) -> io::Result<()>> Write for Sink<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (self.0)(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

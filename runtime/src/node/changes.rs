@@ -1,0 +1,62 @@
+//! What a container has written, read from its upper directory whether it runs or not.
+//!
+//! Decides that it is neither started anew nor removed meanwhile, and that one that was paused goes on whatever happens.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use images::{Changes, Digest, files};
+
+use super::prepare::Record;
+use super::{Runtime, blocking};
+use crate::ids::{ContainerName, PodUid};
+use crate::state::Exit;
+
+/// What every container has mounted.
+const MOUNTED: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+
+impl Runtime {
+    /// Gives `read` the container's image and what it has changed of it, on a thread that may block.
+    pub async fn changes<T: Send + 'static>(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+        pause: bool,
+        read: impl FnOnce(Digest, &Changes) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let gone = || io::Error::other("the container has no files: it has not begun, or its pod has ended");
+        let pod = self.inner.find(uid).ok_or_else(gone)?;
+        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        blocking(move || {
+            let _changing = pod.changing.blocking_lock();
+            let paths = pod.paths.container(&name, pod.container(&name).ok_or_else(gone)?.attempt);
+            let record = files::read_json::<Record>(&paths.record())?
+                .filter(|_| paths.upper().is_dir())
+                .ok_or_else(gone)?;
+            let (layers, _) = inner.images.unpacked(&record.image).map_err(io::Error::other)?;
+            let mounts = [record.mounts, MOUNTED.map(String::from).into()].concat();
+            let freeze = |frozen| {
+                if pause {
+                    inner.cgroups.freeze(&uid, &name, frozen).map_err(io::Error::other)
+                } else {
+                    Ok(())
+                }
+            };
+            let read = freeze(true)
+                .and_then(|()| read(record.image, &Changes::of(&layers, &paths.upper(), &mounts)?));
+            freeze(false).and(read)
+        })
+        .await
+    }
+
+    /// How a container ends; none where it is gone.
+    pub async fn wait(&self, uid: &PodUid, name: &ContainerName) -> Option<Exit> {
+        self.inner.find(uid)?.end_of(name).await
+    }
+
+    /// A path in memory that goes with the pod.
+    pub fn run_file(&self, uid: &PodUid, number: usize) -> PathBuf {
+        self.inner.paths.pod(uid).run.join(format!("file-{number}"))
+    }
+}

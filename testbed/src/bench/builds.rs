@@ -1,0 +1,41 @@
+//! One Dockerfile by `skein build` and by `buildah bud`, on one host: from nothing, after a change, and unchanged.
+
+use std::path::Path;
+
+use super::containers::timed;
+use super::{BenchError, Cluster, spread};
+
+const ROUNDS: usize = 5;
+const BUILDAH: &str = "buildah --root /srv/buildah --runroot /run/buildah";
+/// A thousand small files and 20 MB that do not shrink.
+const CONTEXT: &str = "mkdir -p /srv/app/src && cd /srv/app && seq 500000 | split -l 500 - src/ && head -c 20M /dev/urandom > vendor";
+const STEPS: &str = "
+WORKDIR /app
+COPY vendor .
+RUN cp vendor installed
+COPY src src
+RUN cat src/* > bundle
+ENV MODE=production
+CMD [\"cat\", \"bundle\"]
+";
+
+pub fn beside_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchError> {
+    let srv = cluster.host(0).srv_path();
+    timed(cluster, CONTEXT)?;
+    std::fs::write(srv.join("app/Dockerfile"), format!("FROM {}{STEPS}", cluster.image))?;
+    std::fs::copy(archive, srv.join("image.tar"))?;
+    timed(cluster, &format!("{BUILDAH} pull -q oci-archive:/srv/image.tar"))?;
+    let buildah = format!("{BUILDAH} bud --layers --pull-never --isolation chroot");
+    for (name, build) in [("skein", "skein build"), ("buildah", &buildah)] {
+        for (case, before, flags) in [
+            ("without cache", "true", "--no-cache"),
+            ("after a change", "date +%N > /srv/app/src/aa", ""),
+            ("unchanged", "true", ""),
+        ] {
+            let line = format!("{before} && {build} {flags} -q -t app /srv/app");
+            let times = (0..ROUNDS).map(|_| timed(cluster, &line));
+            println!("build {case}, {name}: {}", spread(times.collect::<Result<_, _>>()?));
+        }
+    }
+    Ok(())
+}

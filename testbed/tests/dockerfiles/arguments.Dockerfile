@@ -1,0 +1,10 @@
+ARG BASE=localhost/base
+ARG VERSION=0
+ARG HIDDEN=outside
+FROM ${BASE}:latest
+ARG VERSION
+ARG FLAVOUR=plain
+ENV RELEASE=${VERSION}-${FLAVOUR} SEEN=${HIDDEN:-no} QUOTED="two words" PRICE=\$5 WITH=${VERSION:+yes}
+RUN echo "$VERSION $FLAVOUR $HIDDEN $RELEASE" > /release
+COPY package.json /opt/${VERSION}/
+LABEL release=$RELEASE

@@ -1,0 +1,3 @@
+from localhost/onbuild
+run echo $BUILT >> /listed
+entrypoint exec cat /listed

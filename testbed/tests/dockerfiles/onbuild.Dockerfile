@@ -1,0 +1,5 @@
+FROM localhost/base
+WORKDIR /app
+ONBUILD COPY src/ ./
+ONBUILD RUN ls > /listed
+ONBUILD ENV BUILT=yes

@@ -5,7 +5,7 @@
 #   scripts/setup.sh test        and kubectl and cargo-nextest
 #   scripts/setup.sh lint        and cargo-deny
 #   scripts/setup.sh bench       and etcd, which the store is measured beside
-#   scripts/setup.sh bench-net   and iperf3, dnsperf and unbound, which the network is measured with and beside
+#   scripts/setup.sh bench-net   and iperf3, dnsperf, unbound, wrk and nginx, which the network is measured with and beside
 #   scripts/setup.sh vm          and QEMU, for checks on whole machines
 #   scripts/setup.sh clients     and the clients of other people that speak to a cluster: kubectl, Python's, Rust's
 #
@@ -37,6 +37,8 @@ packages() {
         docker-registry     # tests pull images from it
         podman              # tests push to the cluster's registry with it, and with buildah
         buildah
+        pebble              # tests order certificates from it
+        openssl             # and make some with it
         runc                # a second OCI runtime behind the shim in tests
         xz-utils            # debootstrap unpacks with it
         e2fsprogs           # tests put a store on an ext4 of its own and break that
@@ -150,13 +152,17 @@ other_clients() {
         && cargo build --quiet --target-dir target)
 }
 
-# Debian would start unbound as the machine's resolver. One that was there before is left as it is.
+# Debian would start unbound as the machine's resolver, and nginx at its port 80. One that was there before is left as it is.
 network_tools() {
     if [ ! -x /usr/sbin/unbound ] && [ -d /run/systemd/system ]; then
         say "unbound: masking its units, it runs in the bench's hosts only"
         systemctl mask --quiet unbound.service unbound-resolvconf.service
     fi
-    apt_install iperf3 dnsperf unbound
+    if [ ! -x /usr/sbin/nginx ] && [ -d /run/systemd/system ]; then
+        say "nginx: masking its unit, it runs in the bench's hosts only"
+        systemctl mask --quiet nginx.service
+    fi
+apt_install iperf3 dnsperf unbound nginx wrk
 }
 
 # QEMU's parts are of one version: one that came from elsewhere gives way to the distribution's.

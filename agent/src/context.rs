@@ -54,6 +54,8 @@ pub struct MemberContext {
     pub leaving_epoch: AtomicBool,
     /// Whether the whole machine goes down.
     pub shutdown: watch::Sender<Stage>,
+    /// Whether the proxy has its ports, once that is known.
+    pub ingress: watch::Sender<Option<Listening>>,
     /// Why it did not follow into the last one that it was told of.
     pub refused_epoch: Mutex<Option<String>>,
 }
@@ -67,6 +69,13 @@ pub enum Stage {
     Leaving,
     /// What still runs is stopped, and nothing starts.
     Ending,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Listening {
+    Unwanted,
+    Open,
+    Hindered(String),
 }
 
 impl MemberContext {

@@ -7,6 +7,7 @@ pub(crate) mod disks;
 pub(crate) mod dns;
 pub(crate) mod fabric;
 pub(crate) mod images;
+pub(crate) mod ingress;
 pub(crate) mod shutdown;
 pub(crate) mod worker;
 
@@ -21,7 +22,7 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::clock;
-use crate::context::{MemberContext, Stage};
+use crate::context::{Listening, MemberContext, Stage};
 use crate::members;
 use crate::members::join;
 use crate::objects::decode_object;
@@ -48,6 +49,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
     let mut disk_full = cluster.store.disk_full();
     let mut short = disks::watch(cluster.clone());
     let mut shutdown = cluster.shutdown.subscribe();
+    let mut ingress = cluster.ingress.subscribe();
     let own =
         keys::object(Kind::by_name("Node").expect("Node is a row of the table of kinds"), "", cluster.name());
     let member = members::key(cluster.name());
@@ -73,6 +75,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
             _ = disk_full.changed() => again = true,
             _ = short.changed() => again = true,
             _ = shutdown.changed() => again = true,
+            _ = ingress.changed() => again = true,
         }
     }
 }
@@ -113,6 +116,7 @@ fn true_state(cluster: &MemberContext, node: &Object, short: Option<&str>) -> Ob
     disk_condition(&mut new, *cluster.store.disk_full().borrow(), short);
     disk_taint(&mut new);
     network_condition(&mut new, &cluster.fabric.conditions.borrow());
+    ingress_condition(&mut new, cluster.ingress.borrow().as_ref());
     let volumes = cluster.config.data.join("volumes");
     new.set_annotation(control::directory::DIRECTORIES, &volumes.to_string_lossy());
     let capacity = capacity();
@@ -141,6 +145,20 @@ fn disk_condition(node: &mut Object, store_full: bool, short: Option<&str>) {
             set_condition(node, DISK_PRESSURE, "False", "DisksHaveRoom", "the disks have room again")
         }
         (None, None) => {}
+    }
+}
+
+fn ingress_condition(node: &mut Object, listening: Option<&Listening>) {
+    let name = api::ingress::READY;
+    match listening {
+        Some(Listening::Open) => {
+            set_condition(node, name, "True", "Listening", "ports 80 and 443 are served")
+        }
+        Some(Listening::Hindered(why)) => set_condition(node, name, "False", "PortTaken", why),
+        Some(Listening::Unwanted) if has_condition(node, name) => {
+            set_condition(node, name, "False", "NoIngress", "no Ingress is served here")
+        }
+        _ => {}
     }
 }
 

@@ -481,6 +481,7 @@ async fn start(
         incarnations: Default::default(),
         leaving_epoch: Default::default(),
         shutdown: Default::default(),
+        ingress: Default::default(),
         refused_epoch: Default::default(),
     });
     spawn(feed_candidates::tell(
@@ -499,6 +500,8 @@ async fn start(
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone()));
     spawn(dns::run(cluster.clone()));
+    spawn(node::ingress::run(cluster.clone()));
+    spawn(node::ingress::acme::run(cluster.clone()));
     if config.is_registry {
         spawn(server::registry::run(cluster.clone()));
     }

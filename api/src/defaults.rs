@@ -74,6 +74,15 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
                 map.insert("targetPort".into(), port);
             }
         }
+        "networking.v1.NetworkPolicySpec"
+            if map.get("policyTypes").is_none_or(|types| types[0].is_null()) =>
+        {
+            let has_egress = map.get("egress").is_some_and(|rules| !rules[0].is_null());
+            map.insert(
+                "policyTypes".into(),
+                if has_egress { json!(["Ingress", "Egress"]) } else { json!(["Ingress"]) },
+            );
+        }
         "core.v1.ServiceSpec" => service(map),
         "apps.v1.DeploymentStrategy" if map.get("type") == Some(&json!("RollingUpdate")) => {
             let rolling = map.entry("rollingUpdate").or_insert_with(|| json!({}));

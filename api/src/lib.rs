@@ -16,6 +16,7 @@ pub mod errors;
 pub mod first_status;
 pub mod idle;
 pub mod indexes;
+pub mod ingress;
 pub mod keys;
 pub mod kinds;
 pub mod manifest;

@@ -69,6 +69,7 @@ fn identity(row: &Kind) -> Value {
 fn component(type_name: &str) -> String {
     match type_name.split_once('.') {
         Some(("meta", rest)) => format!("io.k8s.apimachinery.pkg.apis.meta.{rest}"),
+        Some(("certmanager", rest)) => format!("io.cert-manager.{rest}"),
         Some(("skein", _)) => format!("dev.{type_name}"),
         _ => format!("io.k8s.api.{type_name}"),
     }

@@ -268,7 +268,7 @@ mod tests {
     /// `apiVersion` and `kind` are told outside of the message.
     #[test]
     fn every_field_of_a_kind_of_kubernetes_has_a_number_of_its_own() {
-        let rows = KINDS.iter().filter(|row| row.group != "skein.dev");
+        let rows = KINDS.iter().filter(|row| !["skein.dev", "cert-manager.io"].contains(&row.group));
         let mut names: Vec<&str> = rows.map(|row| row.type_name).collect();
         names.extend([
             "autoscaling.v1.HorizontalPodAutoscaler",

@@ -204,6 +204,7 @@ pub const IMAGE: &[Column] =
 
 pub const NETWORK: &[Column] = &[NAME, column("CIDR"), number("VNI"), AGE];
 pub const ADDRESS_POOL: &[Column] = &[NAME, column("Addresses"), AGE];
+pub const ISSUER: &[Column] = &[NAME, column("Server"), AGE];
 pub const USER: &[Column] = &[NAME, column("Role"), AGE];
 pub const REPOSITORY: &[Column] = &[NAME, column("Read by"), column("Written by"), AGE];
 
@@ -408,6 +409,10 @@ pub fn network(object: &Object, now: Timestamp) -> Vec<Value> {
 pub fn address_pool(object: &Object, now: Timestamp) -> Vec<Value> {
     let addresses = object.list("/spec/addresses").iter().filter_map(|text| text.as_str().map(String::from));
     vec![json!(object.name()), or_none(join(addresses)), created(object, now)]
+}
+
+pub fn issuer(object: &Object, now: Timestamp) -> Vec<Value> {
+    vec![json!(object.name()), json!(object.text("/spec/acme/server")), created(object, now)]
 }
 
 pub fn user(object: &Object, now: Timestamp) -> Vec<Value> {

@@ -8,8 +8,10 @@ pub mod cron_job;
 pub mod data;
 pub mod disruption_budget;
 pub mod endpoints;
+pub mod ingress;
 pub mod job;
 pub mod network;
+pub mod network_policy;
 mod placement;
 pub(crate) mod pod;
 pub mod service;
@@ -74,6 +76,21 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
         causes.extend((kind.validate_update)(old, new));
     }
     refuse(kind, new, causes)
+}
+
+/// The items of a list in a field, with their paths.
+fn items<'a>(
+    at: &str,
+    within: &'a Value,
+    field: &str,
+) -> impl Iterator<Item = (String, &'a Value)> + use<'a> {
+    let at = format!("{at}.{field}");
+    within[field]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .enumerate()
+        .map(move |(index, item)| (format!("{at}[{index}]"), item))
 }
 
 fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result<(), ApiError> {

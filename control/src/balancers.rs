@@ -155,9 +155,10 @@ impl<'a> Shared<'a> {
         let serving: BTreeSet<&str> = ready.filter_map(|endpoint| endpoint["nodeName"].as_str()).collect();
         let is_local = service.text("/spec/externalTrafficPolicy") == "Local";
         let nodes = || self.world.of_kind("Node").map(|(_, known)| &known.object);
-        // Its kernel goes on answering, and nobody is there to take the address off.
+        // Its kernel goes on answering, and nobody is there to take the address off. For the Ingresses' address only agents answer.
         if let Some(away) =
             nodes().find(|node| Some(node.name()) == current && Health::of(node) == Health::Away)
+            && !api::ingress::is_service(service)
         {
             return Ok(away.name());
         }

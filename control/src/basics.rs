@@ -72,7 +72,7 @@ pub fn network(cx: &Context<'_>) -> Step {
     step
 }
 
-fn make(cx: &Context<'_>, kind: &str, namespace: &str, object: Value, step: &mut Step) {
+pub fn make(cx: &Context<'_>, kind: &str, namespace: &str, object: Value, step: &mut Step) {
     let made = template::complete(cx, row(kind), namespace, Object(object));
     step.put(made.key, made.kind, made.object);
 }

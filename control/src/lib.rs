@@ -23,6 +23,7 @@ mod endpoints;
 mod garbage;
 pub mod health;
 mod index;
+mod ingresses;
 mod job;
 mod key;
 mod namespace;
@@ -178,6 +179,7 @@ impl Control {
             Work::CronJob(key) => vec![cron_job::reconcile(&cx, key)],
             Work::Job(key) => vec![job::reconcile(&cx, key)],
             Work::Classes => vec![volumes::class::reconcile(&cx), basics::classes(&cx), basics::network(&cx)],
+            Work::Ingresses => ingresses::reconcile(&cx),
             Work::Balancers => balancers::reconcile(&cx),
             Work::Claim(key) => vec![volumes::reconcile_claim(&cx, key)],
             Work::Volume(key) => vec![volumes::reconcile_volume(&cx, view, key)],

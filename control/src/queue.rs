@@ -37,6 +37,7 @@ pub enum Work {
     Volume(ObjectKey),
     Schedule,
     Endpoints(ObjectKey),
+    Ingresses,
     Balancers,
     DisruptionBudget(ObjectKey),
     Sweep,
@@ -185,6 +186,11 @@ fn concerned(world: &World, key: &ObjectKey, known: &Known, queue: &mut Queue) {
     }
     queue.extend(controller(key, known));
     volumes::concerned(world, key, known, queue);
+    if matches!(known.kind.kind, "Node" | "AddressPool" | "Ingress" | "IngressClass")
+        || api::ingress::is_service(object)
+    {
+        queue.insert(Work::Ingresses);
+    }
     match known.kind.kind {
         "Node" | "AddressPool" => {
             queue.insert(Work::Balancers);

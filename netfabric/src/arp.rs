@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
-use nix::sys::socket::{MsgFlags, recv, sendto};
+use nix::sys::socket::{LinkAddr, MsgFlags, recv, recvfrom, sendto};
 use socket2::{Domain, Socket, Type};
+use tokio::io::Interest;
 
 use crate::net::{HELD_LABEL, is_our_link};
 
@@ -39,6 +40,48 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
     };
     if let Err(error) = announced() {
         tracing::warn!(%error, ?addresses, "addresses cannot be announced");
+    }
+}
+
+/// Says "this is here" of an address that is on no interface: in its subnet, else in all.
+pub fn announce_loose(address: Ipv4Addr) -> io::Result<()> {
+    let bits =
+        |address: Option<nix::sys::socket::SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
+    let all: Vec<_> = getifaddrs()?
+        .filter(|link| {
+            !is_our_link(&link.interface_name) && link.flags.contains(InterfaceFlags::IFF_BROADCAST)
+        })
+        .collect();
+    let subnets = all.iter().filter_map(|own| {
+        Some(((bits(own.address)? ^ address.to_bits()) & bits(own.netmask)? == 0, &own.interface_name))
+    });
+    let (socket, subnets): (_, BTreeSet<_>) = (open()?, subnets.collect());
+    let is_near = subnets.last().is_some_and(|(is_near, _)| *is_near);
+    all.iter()
+        .filter(|link| subnets.contains(&(is_near, &link.interface_name)))
+        .for_each(|link| request(&socket, link, address, address));
+    Ok(())
+}
+
+/// Answers whoever asks for such an address, until this is dropped. Does not block.
+pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
+    let (socket, wanted, mut frame) =
+        (crate::sys::watched_descriptor(open()?.into())?, address.octets(), [0; 42]);
+    loop {
+        let (_, from) = socket
+            .async_io(Interest::READABLE, |socket| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame)?))
+            .await?;
+        let is_question = frame[12..22] == REQUEST && frame[38..] == wanted && frame[28..32] != wanted;
+        let Some(from) = from.filter(|from| is_question && from.pkttype() <= libc::PACKET_BROADCAST) else {
+            continue;
+        };
+        let mut links = getifaddrs()?.filter_map(|link| link.address?.as_link_addr().copied());
+        if let Some((link, mac)) =
+            links.find(|link| link.ifindex() == from.ifindex()).and_then(|link| Some((link, link.addr()?)))
+        {
+            let reply = [&frame[22..28], &mac, &REQUEST[..9], &[2], &mac, &wanted, &frame[22..32]].concat();
+            let _ = sendto(socket.as_raw_fd(), &reply, &link, MsgFlags::empty());
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use crate::net::Ipv4Net;
@@ -64,6 +65,8 @@ pub struct Desired {
     pub peers: Vec<Peer>,
     /// The pods of this node.
     pub pods: Vec<LocalPod>,
+    /// What policies allow those of the pods that any selects.
+    pub filters: Vec<Filter>,
     /// All services, with the endpoints that should get new connections.
     pub services: Vec<Service>,
     /// Where service addresses come from; what is sent there and belongs to no service is rejected.
@@ -137,6 +140,37 @@ pub struct LocalPod {
     pub netns: PathBuf,
     /// Ports of this node's own addresses that lead to it.
     pub host_ports: Vec<HostPort>,
+}
+
+/// Who begins a connection: a peer, or the pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// A peer.
+    Ingress,
+    /// The pod.
+    Egress,
+}
+
+/// All connections that a pod may have in one direction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Filter {
+    /// The pod's address.
+    pub pod: Ipv4Addr,
+    /// Which connections.
+    pub direction: Direction,
+    /// One of them must match.
+    pub allowed: Vec<Allowed>,
+}
+
+/// Peers and ports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Allowed {
+    /// Their addresses, in any order.
+    pub peers: Vec<RangeInclusive<Ipv4Addr>>,
+    /// The proxies of Ingresses are among them.
+    pub proxies: bool,
+    /// The number of a protocol, and its ports; none: everything.
+    pub ports: Option<(u8, RangeInclusive<u16>)>,
 }
 
 /// A port of this node alone that leads to one of its pods.
@@ -225,6 +259,8 @@ pub struct Balancer {
     pub address: Ipv4Addr,
     /// This node has it.
     pub held: bool,
+    /// It is on no interface: the agent answers ARP for it, and so it goes when the agent does.
+    pub by_agent: bool,
     /// Clients from elsewhere get no answer; none: all are welcome.
     pub sources: Option<Vec<Ipv4Net>>,
 }

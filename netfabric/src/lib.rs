@@ -21,8 +21,9 @@ pub(crate) mod table;
 
 pub use action::{Condition, Failure, Report, Subject};
 pub use desired::{
-    Balancer, Desired, DnsAddresses, Endpoint, HostPort, LocalNode, LocalPod, Network, NetworkId, NodeName,
-    Peer, PeerNetwork, PodUid, Protocol, Service, ServiceId, ServicePort, Traffic,
+    Allowed, Balancer, Desired, Direction, DnsAddresses, Endpoint, Filter, HostPort, LocalNode, LocalPod,
+    Network, NetworkId, NodeName, Peer, PeerNetwork, PodUid, Protocol, Service, ServiceId, ServicePort,
+    Traffic,
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use net::{Ipv4Net, LinkName, Mac, VXLAN_PORT, is_our_link};

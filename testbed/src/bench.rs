@@ -6,6 +6,7 @@ mod builds;
 mod containers;
 mod failure;
 mod idle;
+mod ingress;
 mod network;
 mod registry;
 mod start;
@@ -21,8 +22,10 @@ use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
 /// Measured in this order; `crowd` only when named.
-const KNOWN: [&str; 11] =
-    ["build", "run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "network", "crowd"];
+const KNOWN: [&str; 12] = [
+    "build", "run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "ingress", "network",
+    "crowd",
+];
 
 /// What can be named, for people.
 pub const PARTS: &str = "\
@@ -37,6 +40,7 @@ Parts:
   follower   a follower's host is killed, until its pods run elsewhere
   leader     the same with the leader's, and until writes are back
   network    TCP through a VIP, DNS beside unbound, a load balancer's move, 10,000 services
+  ingress    requests a second through the proxy, beside nginx
   crowd      as busy, with ten hosts; only when named
 Parts after 'store':
   writes, reads, local   operations a second and their 99th percentile
@@ -265,6 +269,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             "start" => start::one(&cluster)?,
             "scale" => start::scale(&cluster)?,
             "build" => builds::beside_buildah(&cluster, &config.archive)?,
+            "ingress" => ingress::beside_nginx(&cluster)?,
             "run" => {
                 containers::beside_podman(&cluster, &config.archive)?;
                 // Podman's rules and mounts are not to weigh on other figures.

@@ -35,6 +35,8 @@ mod habits;
 mod image_verbs;
 #[path = "cluster/images.rs"]
 mod images;
+#[path = "cluster/ingress.rs"]
+mod ingress;
 #[path = "cluster/inside.rs"]
 mod inside;
 #[path = "cluster/keyring.rs"]
@@ -49,6 +51,8 @@ mod networks;
 mod node;
 #[path = "cluster/observers.rs"]
 mod observers;
+#[path = "cluster/policies.rs"]
+mod policies;
 #[path = "cluster/ports.rs"]
 mod ports;
 #[path = "cluster/probes.rs"]

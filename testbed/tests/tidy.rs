@@ -17,12 +17,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("raft-store", &[]),
     ("netfabric", &["api"]),
+    ("ingress", &["api"]),
     ("images", &["api"]),
     ("runtime", &["images"]),
     ("control", &["api", "raft-store"]),
-    ("agent", &["api", "raft-store", "netfabric", "images", "runtime", "control"]),
+    ("agent", &["api", "raft-store", "netfabric", "ingress", "images", "runtime", "control"]),
     ("cli", &["api", "agent", "runtime"]),
-    ("testbed", &["api", "raft-store", "netfabric", "images", "runtime", "control", "agent", "cli"]),
+    (
+        "testbed",
+        &["api", "raft-store", "netfabric", "ingress", "images", "runtime", "control", "agent", "cli"],
+    ),
 ];
 
 /// More lines than this and a file has to be divided.
@@ -168,7 +172,7 @@ fn few_files_use_each_other_in_a_circle() {
 #[test]
 fn fields_that_users_may_write_are_read_or_marked() {
     let files = rust_files();
-    let crates = ["agent/src/", "api/src/", "control/src/", "netfabric/src/", "runtime/src/"];
+    let crates = ["agent/src/", "api/src/", "control/src/", "ingress/src/", "netfabric/src/", "runtime/src/"];
     let own = files.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name)));
     let code = own.filter(|file| !file.path.contains("test"));
     let code = code.filter_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next());

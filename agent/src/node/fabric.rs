@@ -7,6 +7,7 @@ mod holding;
 pub(crate) mod kept;
 pub(crate) mod leaving;
 pub(crate) mod networks;
+mod policies;
 pub(crate) mod services;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -155,14 +156,14 @@ impl Driver {
                 () = self.fabric.disturbed() => disturbed = true,
                 _ = full_pass.tick() => full = true,
             }
-            // Most changes of the store are none of the network's.
-            if !self.look() && stored {
-                self.tell_taken();
-                continue;
-            }
-            // What else has come belongs to the same pass.
+            // What else has come belongs to the same pass. The look comes after it: a pod is not attached by an older state than its own.
             while let Ok(command) = commands.try_recv() {
                 waiting.push(command);
+            }
+            // Most changes of the store are none of the network's.
+            if !self.look() && stored && waiting.is_empty() {
+                self.tell_taken();
+                continue;
             }
             let mut replies = Vec::new();
             let (mut gone, mut checks) = (Vec::new(), Vec::new());
@@ -272,6 +273,7 @@ struct Known {
     /// The nodes that are not well.
     unwell: Kept<(String, Health)>,
     services: Services,
+    policies: policies::Policies,
 }
 
 impl Default for Known {
@@ -285,6 +287,7 @@ impl Default for Known {
                     .filter(|(_, health)| *health != Health::Well)
             }),
             services: Services::default(),
+            policies: Default::default(),
         }
     }
 }
@@ -298,6 +301,7 @@ impl Known {
             self.members = in_view(view);
         }
         self.unwell.follow(view, |_, _, _| differs = true);
+        differs |= self.policies.follow(view);
         self.services.follow(view) || differs || self.members.is_empty()
     }
 
@@ -344,6 +348,7 @@ impl Known {
             node: LocalNode { name: me.name.as_str().into(), underlay: me.address.ip() },
             networks: own.collect(),
             peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
+            filters: self.policies.filters(&pods),
             pods,
             service_cidr: SERVICES,
             node_port_addresses: match me.address.ip() {

@@ -24,6 +24,8 @@ pub struct Config {
     pub api_port: u16,
     /// Whether this machine is the cluster's registry too, at port 5000.
     pub is_registry: bool,
+    /// Whether it serves Ingresses, at ports 80 and 443.
+    pub is_ingress: bool,
     pub cgroup_parent: String,
     /// Name of the node; the host's name where absent.
     pub name: Option<String>,
@@ -44,6 +46,7 @@ impl Default for Config {
             mesh_port: MESH_PORT,
             api_port: API_PORT,
             is_registry: true,
+            is_ingress: true,
             cgroup_parent: "/skein".into(),
             name: None,
             upstream_dns: Vec::new(),

@@ -68,7 +68,10 @@ pub async fn reset(config: &Config) -> Result<(), ResetError> {
     for directory in directories {
         remove(&config.data.join(directory))?;
     }
-    remove(&config.run)?;
+    for log in ["access.log", "access.log.1"] {
+        let _ = std::fs::remove_file(config.data.join(log));
+    }
+remove(&config.run)?;
     Ok(())
 }
 

@@ -73,7 +73,7 @@ pub static OLDER: [Kind; 1] = [Kind {
 }];
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 39] = [
+pub static KINDS: [Kind; 41] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -438,7 +438,7 @@ pub static KINDS: [Kind; 39] = [
         short_names: &["netpol"],
         type_name: "networking.v1.NetworkPolicy",
         counts_generation: true,
-        idle: true,
+        validate: validate::network_policy::check,
         columns: tables::NETWORK_POLICY,
         cells: tables::rest::network_policy,
         ..BASE
@@ -452,7 +452,7 @@ pub static KINDS: [Kind; 39] = [
         subresources: &["status"],
         type_name: "networking.v1.Ingress",
         counts_generation: true,
-        idle: true,
+        validate: validate::ingress::check,
         columns: tables::INGRESS,
         cells: tables::rest::ingress,
         ..BASE
@@ -465,7 +465,6 @@ pub static KINDS: [Kind; 39] = [
         namespaced: false,
         type_name: "networking.v1.IngressClass",
         counts_generation: true,
-        idle: true,
         columns: tables::INGRESS_CLASS,
         cells: tables::rest::ingress_class,
         ..BASE
@@ -555,6 +554,8 @@ pub static KINDS: [Kind; 39] = [
         cells: tables::rest::lease,
         ..BASE
     },
+    skein::CLUSTER_ISSUER,
+    skein::ISSUER,
     skein::IMAGE,
     skein::USER,
     skein::REPOSITORY,

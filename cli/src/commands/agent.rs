@@ -34,6 +34,9 @@ pub struct Agent {
     /// Leave TCP port 5000 to another program: this machine is not the cluster's registry then.
     #[arg(long)]
     no_registry: bool,
+    /// Leave TCP ports 80 and 443 to another program: this machine serves no Ingresses then.
+    #[arg(long)]
+    no_ingress: bool,
     /// Parent of all containers' cgroups, in every hierarchy.
     #[arg(long, default_value = "/skein")]
     cgroup_parent: String,
@@ -83,6 +86,7 @@ impl Agent {
             mesh_port: self.mesh_port,
             api_port: self.api_port,
             is_registry: !self.no_registry,
+            is_ingress: !self.no_ingress,
             cgroup_parent: self.cgroup_parent,
             name: self.name,
             upstream_dns: self.upstream_dns,

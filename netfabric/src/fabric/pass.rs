@@ -180,6 +180,7 @@ pub(super) fn probe_script(finds_sockets: bool) -> String {
         services: Vec::new(),
         service_cidr: nowhere,
         node_port_addresses: BTreeSet::new(),
+        filters: Vec::new(),
         dead_blocks: BTreeSet::new(),
         dns: Some(dns),
     };

@@ -133,7 +133,9 @@ impl Wanted {
 
     /// Each on the interface of its subnet, else on the one that leads to the other members.
     fn add_held(&mut self, desired: &Desired, observed: &Observed, draft: &mut Draft) {
-        for (service, balancer) in desired.balanced().filter(|(_, balancer)| balancer.held) {
+        for (service, balancer) in
+            desired.balanced().filter(|(_, balancer)| balancer.held && !balancer.by_agent)
+        {
             let (subject, address) = (Subject::Service(service.id.clone()), balancer.address);
             let nearest = subnets(observed)
                 .filter(|(subnet, _)| subnet.contains(address))

@@ -113,7 +113,12 @@ pub fn chains(desired: &Desired, counts: &BTreeSet<u16>, finds_sockets: bool) ->
     let slots = (0..most).map(layout::slot);
     let draws = counts.iter().filter(|count| **count > 0).map(|count| layout::draw(*count));
     let chosen = [chosen::stand_in(desired), chosen::ranges(desired)];
-    slots.chain(draws).chain(chosen).chain(layout::chains(desired, finds_sockets)).collect()
+    slots
+        .chain(draws)
+        .chain(chosen)
+        .chain(layout::policy::chains(desired))
+        .chain(layout::chains(desired, finds_sockets))
+        .collect()
 }
 
 fn is_there(chain: &Chain, table: &Table) -> bool {

@@ -207,7 +207,7 @@ prop_compose! {
             .collect();
         for service in state.services.iter_mut().step_by(2) {
             let address = [192, 168, 0, 100 + service.vip.octets()[3]].into();
-            service.traffic.balancer = Some(crate::Balancer { address, held: dns, sources: None });
+            service.traffic.balancer = Some(crate::Balancer { address, held: dns, by_agent: false, sources: None });
             service.traffic.affinity_seconds = Some(60);
         }
         state.dead_blocks = dead.into_iter().map(|n| format!("10.42.{n}.0/24").parse().unwrap()).collect();

@@ -4,6 +4,7 @@
 //! often is in sets and maps, or in the chains of `chosen`. Must not depend on pods, peers or services.
 
 pub mod chosen;
+pub mod policy;
 
 use std::net::Ipv4Addr;
 
@@ -217,12 +218,15 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
     ];
     rules.extend(between_networks(&desired.networks));
     rules.push(to_services(desired.service_cidr, local_dns));
+    rules.extend(policy::jump(desired, r#"iifname "skp*" "#));
     if local_dns.is_some() && !desired.networks.is_empty() {
         // A resolver that hears nothing asks again; one that is refused gives up.
         rules.push(format!("udp dport 53 ip daddr {} jump unheard", cidrs(&desired.networks)));
     }
     // The machine's own programs do not answer at a service's address.
     rules.push("ip daddr @balanced meta l4proto { tcp, udp } ct state new goto refuse".to_owned());
+    // A client that hears nothing asks again; by then the proxy is back, or the address has moved.
+    rules.push("meta l4proto tcp ct state new ct original ip daddr @balanced jump unheard".to_owned());
     rules.push(
         "ip daddr @node_addresses meta l4proto . th dport @port_empty counter name no_endpoints goto refuse"
             .to_owned(),
@@ -236,11 +240,14 @@ fn pass(desired: &Desired) -> Vec<String> {
         vec![format!(r#"iifname "skp*" ip daddr @peers udp dport {VXLAN_PORT} counter name spoofed drop"#)];
     rules.extend(between_networks(&desired.networks));
     rules.push(to_services(desired.service_cidr, None));
+    rules.extend(policy::jump(desired, ""));
     rules
 }
 
 fn leave(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
-    vec![to_services(desired.service_cidr, local_dns)]
+    // A machine reaches its own pods, for probes; its proxy only as those of the others do.
+    let proxy = policy::jump(desired, &format!("ip ttl {} ", api::ingress::PROXY_TTL));
+    [to_services(desired.service_cidr, local_dns)].into_iter().chain(proxy).collect()
 }
 
 fn to_services(cidr: Ipv4Net, local_dns: Option<Ipv4Addr>) -> String {

@@ -273,6 +273,7 @@ impl World {
             services: self.services.clone(),
             service_cidr: "10.43.0.0/16".parse().unwrap(),
             node_port_addresses: [node.underlay()].into(),
+            filters: Vec::new(),
             dead_blocks: self
                 .dead
                 .iter()

@@ -155,19 +155,20 @@ fn services(count: u16, first: u8) -> Option<Desired> {
         services: (0..count).map(service).collect(),
         service_cidr: Ipv4Net::new(Ipv4Addr::new(10, 43, 0, 0), 16).ok()?,
         node_port_addresses: Default::default(),
+        filters: Vec::new(),
         dead_blocks: Default::default(),
         dns: None,
     })
 }
 
-fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Value, BenchError> {
+pub fn expose(cluster: &Cluster, app: &str, kind: &str, port: u16) -> Result<Value, BenchError> {
     let spec = json!({"type": kind, "selector": {"app": app}, "ports": [{"port": port}]});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": app}, "spec": spec});
     Ok(cluster.api(0).post(&format!("{OBJECTS}/services"), &service)?)
 }
 
 /// Prints the medians of the rates that two named commands print, and their ratio.
-fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
+pub fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(), BenchError> {
     let mut rates = [Vec::new(), Vec::new()];
     for which in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
         rates[which].push(number(host, &sides[which].1)?);

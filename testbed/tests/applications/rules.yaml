@@ -51,7 +51,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: rules}
 spec:
-  podSelector: {matchLabels: {app: web}}
+  podSelector: {matchLabels: {app: rules}}
   ingress:
   - from: [{podSelector: {}}, {ipBlock: {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}}]
     ports: [{port: 80}]

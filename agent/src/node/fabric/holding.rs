@@ -12,7 +12,7 @@ use netfabric::arp;
 use tokio::sync::watch;
 
 use super::kept::Kept;
-use crate::clock::blocking;
+use crate::clock::{blocking, spawn};
 use crate::store::Store;
 use crate::timing::HOLDER_ROUND;
 
@@ -74,6 +74,7 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
         )
     };
     let mut holder = Holder::default();
+    let mut voice = Voice::new();
     let (mut given, mut is_stirred) = look();
     loop {
         let word = ask(&store, &given).await;
@@ -81,8 +82,13 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
         let (newest, differs) = look();
         let (kept, announces) = holder.decide(&(&given & &newest), word, is_stirred);
         held.send_if_modified(|now| now.replace(kept.clone()).as_ref() != Some(&kept));
+        let loose = voice.speak(&store.view(), &kept);
         if announces && !kept.is_empty() {
-            let _ = blocking(move || arp::announce(&kept)).await;
+            let _ = blocking(move || {
+                arp::announce(&kept);
+                loose.map(arp::announce_loose)
+            })
+            .await;
         }
         (given, is_stirred) = (newest, differs);
         let mut rest = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
@@ -93,6 +99,34 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
             }
             (given, is_stirred) = look();
         }
+    }
+}
+
+/// Answers ARP for the address of Ingresses, which is of no use without an agent.
+struct Voice {
+    address: Kept<Ipv4Addr>,
+    speaking: Option<(Ipv4Addr, tokio::task::JoinHandle<std::io::Result<()>>)>,
+}
+
+impl Voice {
+    fn new() -> Voice {
+        let address = Kept::of("Service", |service| {
+            Some(balancer::given(service).filter(|_| api::ingress::is_service(service))?.0)
+        });
+        Voice { address, speaking: None }
+    }
+
+    /// The address, if it is among these.
+    fn speak(&mut self, view: &raft_store::View, held: &Addresses) -> Option<Ipv4Addr> {
+        self.address.follow(view, |_, _, _| {});
+        let wanted = self.address.all().find(|address| held.contains(address)).copied();
+        if let Some((_, task)) =
+            self.speaking.take_if(|(address, task)| Some(*address) != wanted || task.is_finished())
+        {
+            task.abort();
+        }
+        wanted
+            .map(|address| self.speaking.get_or_insert_with(|| (address, spawn(arp::answer_for(address)))).0)
     }
 }
 

@@ -46,10 +46,10 @@ struct Port {
 
 /// A slice's endpoints: the ready ones with their nodes, and the others.
 #[derive(PartialEq)]
-struct Slice {
-    service: Key,
-    ports: Vec<(String, u16)>,
-    endpoints: Vec<(Ipv4Addr, String)>,
+pub struct Slice {
+    pub service: Key,
+    pub ports: Vec<(String, u16)>,
+    pub endpoints: Vec<(Ipv4Addr, String)>,
     unready: Vec<Ipv4Addr>,
 }
 
@@ -197,7 +197,12 @@ fn traffic(service: &Object) -> Traffic {
         affinity_seconds: (service.text("/spec/sessionAffinity") == "ClientIP").then_some(seconds),
         internal_local: service.text("/spec/internalTrafficPolicy") == "Local",
         external_local: service.text("/spec/externalTrafficPolicy") == "Local",
-        balancer: balancer::given(service).map(|(address, _)| Balancer { address, held: false, sources }),
+        balancer: balancer::given(service).map(|(address, _)| Balancer {
+            address,
+            held: false,
+            by_agent: api::ingress::is_service(service),
+            sources,
+        }),
     }
 }
 
@@ -207,7 +212,7 @@ pub fn unready(slice: &Object) -> Vec<Ipv4Addr> {
     unready.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok()).collect()
 }
 
-fn slice(slice: &Object) -> Option<Slice> {
+pub fn slice(slice: &Object) -> Option<Slice> {
     let port = |port: &Value| Some((name(port), number(&port["port"])?));
     let endpoint = |endpoint: &Value| {
         let address = endpoint["addresses"][0].as_str()?.parse().ok()?;

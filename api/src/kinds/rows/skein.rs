@@ -1,4 +1,4 @@
-//! The rows of our own group.
+//! The rows of our own group, and those that we have in common with cert-manager.
 //!
 //! Decides nothing: it is data.
 
@@ -66,4 +66,25 @@ pub const ADDRESS_POOL: Kind = Kind {
     cells: tables::address_pool,
     validate: validate::network::check_pool,
     ..OURS
+};
+
+pub const CLUSTER_ISSUER: Kind = Kind {
+    kind: "ClusterIssuer",
+    plural: "clusterissuers",
+    singular: "clusterissuer",
+    namespaced: false,
+    type_name: "certmanager.v1.ClusterIssuer",
+    ..ISSUER
+};
+
+pub const ISSUER: Kind = Kind {
+    group: "cert-manager.io",
+    kind: "Issuer",
+    plural: "issuers",
+    singular: "issuer",
+    type_name: "certmanager.v1.Issuer",
+    columns: tables::ISSUER,
+    cells: tables::issuer,
+    validate: validate::ingress::check_issuer,
+    ..BASE
 };

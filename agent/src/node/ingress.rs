@@ -1,0 +1,207 @@
+//! This machine's proxy, driven: Ingresses, Secrets and endpoints in, ports and events out.
+//!
+//! Decides that nothing of it runs while there is no Ingress, and that the ports open only with a table.
+
+pub(crate) mod acme;
+mod backends;
+mod ports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::ingress::Routes;
+use api::kinds::Kind;
+use api::{Object, ingress, keys};
+use raft_store::{Revision, View};
+
+use super::fabric::kept::Kept;
+use crate::context::{Listening, MemberContext};
+use crate::objects::events::Report;
+use crate::objects::sealed::Opener;
+use backends::Backends;
+use ports::Ports;
+
+/// How often a taken port, or the keys of Secrets, are tried again.
+const ROUND: Duration = Duration::from_secs(2);
+
+/// For people: the uid of an Ingress, a reason, a message.
+type Fault = (String, &'static str, String);
+
+fn kind(name: &str) -> &'static Kind {
+    Kind::by_name(name).expect("it is a row of the table of kinds")
+}
+
+/// The Ingresses and their classes, kept from view to view.
+struct Ingresses([Kept<Object>; 2]);
+
+impl Ingresses {
+    fn new() -> Ingresses {
+        Ingresses(["Ingress", "IngressClass"].map(|kind| Kept::of(kind, |object| Some(object.clone()))))
+    }
+
+    fn follow(&mut self, view: &View) -> bool {
+        let mut differs = false;
+        self.0.iter_mut().for_each(|kept| kept.follow(view, |_, _, _| differs = true));
+        differs
+    }
+
+    /// The oldest first.
+    fn ours(&self) -> Vec<&Object> {
+        let mut ours: Vec<_> = self.0[0]
+            .all()
+            .filter(|one| ingress::is_ours(one, self.0[1].all()) && !ingress::is_canary(one))
+            .collect();
+        ours.sort_by_key(|one| one.text("/metadata/creationTimestamp"));
+        ours
+    }
+
+    /// Of those that nobody serves.
+    fn faults(&self) -> impl Iterator<Item = Fault> {
+        let others = self.0[0].all().filter(|one| !ingress::is_ours(one, self.0[1].all()));
+        others.filter_map(|one| {
+            let class = Some(ingress::class(one))
+                .filter(|name| !name.is_empty() && self.0[1].all().all(|class| class.name() != *name))?;
+            Some((
+                one.uid().into(),
+                "UnknownClass",
+                format!("There is no IngressClass {class}: with 'ingressClassName: skein' it is served"),
+            ))
+        })
+    }
+}
+
+/// The routes, and what they are made of.
+#[derive(Default)]
+struct Made {
+    routes: Arc<Routes>,
+    /// For each backend, the uid of its Ingress.
+    owners: Vec<String>,
+    /// By key, as they were when they were looked for.
+    secrets: BTreeMap<String, Option<Revision>>,
+    faults: Vec<Fault>,
+    is_locked: bool,
+}
+
+impl Made {
+    fn of(ingresses: &Ingresses, view: &View, opener: &Opener) -> Made {
+        let (mut made, mut routes) =
+            (Made { faults: ingresses.faults().collect(), ..Made::default() }, Routes::default());
+        for ingress in ingresses.ours() {
+            let faults = routes.add(ingress, &mut |namespace, name| {
+                let key = keys::object(kind("Secret"), namespace, name);
+                let entry = view.get(key.as_bytes());
+                made.secrets.insert(key, entry.map(|entry| entry.mod_revision()));
+                made.is_locked |= entry.is_some() && (opener.is_empty() || opener.is_outdated(view));
+                opener
+                    .read(entry.ok_or_else(|| format!("there is no Secret {name} in {namespace}"))?)
+                    .map_err(|error| error.to_string())
+            });
+            made.faults.extend(faults.into_iter().map(|fault| (ingress.uid().into(), "Invalid", fault)));
+            made.owners.resize(routes.backends.len(), ingress.uid().into());
+        }
+        Made { routes: routes.into(), ..made }
+    }
+
+    fn is_outdated(&self, view: &View) -> bool {
+        self.secrets
+            .iter()
+            .any(|(key, seen)| view.get(key.as_bytes()).map(|entry| entry.mod_revision()) != *seen)
+    }
+}
+
+struct Driver {
+    cluster: Arc<MemberContext>,
+    ingresses: Ingresses,
+    opener: Opener,
+    made: Made,
+    backends: Backends,
+    ports: Ports,
+    /// Of backends.
+    missing: Vec<Fault>,
+    /// For how many rounds each has been there.
+    ages: BTreeMap<Fault, u32>,
+}
+
+/// Runs as long as the process does.
+pub async fn run(cluster: Arc<MemberContext>) {
+    cluster.store.to_set_up_by().await;
+    let (mut views, mut suspects) = (cluster.store.objects(), cluster.suspects.clone());
+    let (opener, made, backends, ports, missing, ages) = Default::default();
+    let mut driver =
+        Driver { cluster, ingresses: Ingresses::new(), opener, made, backends, ports, missing, ages };
+    let (mut rounds, mut is_round) = (tokio::time::interval(ROUND), true);
+    rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let view = views.borrow_and_update().clone();
+        driver.follow(&view, std::mem::take(&mut is_round)).await;
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            changed = suspects.changed() => if changed.is_err() { return },
+            _ = rounds.tick(), if driver.ingresses.0[0].all().next().is_some() => is_round = true,
+        }
+    }
+}
+
+impl Driver {
+    async fn follow(&mut self, view: &View, is_round: bool) {
+        let is_new =
+            self.ingresses.follow(view) || self.made.is_outdated(view) || is_round && self.made.is_locked;
+        if is_new {
+            self.made = Made::of(&self.ingresses, view, &self.opener);
+            if self.made.is_locked
+                && let Ok(Ok(opener)) =
+                    tokio::time::timeout(ROUND / 2, self.cluster.objects.opener(kind("Secret"))).await
+            {
+                (self.made, self.opener) = (Made::of(&self.ingresses, view, &opener), opener);
+            }
+        }
+        if is_new || is_round {
+            self.ports.want(&self.cluster, !self.ingresses.ours().is_empty());
+        }
+        let suspects = self.cluster.suspects();
+        let members = if suspects.is_empty() { Vec::new() } else { self.cluster.roster.all() };
+        let suspected = members
+            .into_iter()
+            .filter(|member| suspects.contains(&member.node_id()))
+            .map(|member| member.name);
+        if !self.made.owners.is_empty() && self.backends.follow(view, suspected.collect()) || is_new {
+            self.missing.clear();
+            let found = self.made.routes.backends.iter().zip(&self.made.owners).map(|(backend, uid)| {
+                self.backends
+                    .endpoints(backend)
+                    .map_err(|why| self.missing.push((uid.clone(), "NoBackend", why)))
+                    .unwrap_or_default()
+            });
+            self.ports.set(self.made.routes.clone(), found.collect());
+        }
+        if is_new || is_round {
+            let state = self.ports.open(view, self.cluster.name());
+            self.cluster.ingress.send_if_modified(|now| now.replace(state.clone()) != Some(state));
+        }
+        if is_round {
+            self.tell();
+        }
+    }
+
+    /// What is still wrong after a round: a file's other objects have come by then. The leader tells what all machines see.
+    fn tell(&mut self) {
+        const AGAIN: u32 = 900;
+        let leads = self.cluster.store.leadership().borrow().epoch.is_some();
+        let mut faults: BTreeSet<Fault> =
+            self.made.faults.iter().chain(&self.missing).filter(|_| leads).cloned().collect();
+        if let Some(Listening::Hindered(why)) = &*self.cluster.ingress.borrow() {
+            faults
+                .extend(self.ingresses.ours().iter().map(|one| (one.uid().into(), "PortTaken", why.clone())));
+        }
+        self.ages = faults
+            .into_iter()
+            .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % AGAIN)))
+            .collect();
+        for ((uid, reason, message), _) in self.ages.iter().filter(|(_, age)| **age == 1) {
+            if let Some(ingress) = self.ingresses.0[0].all().find(|one| one.uid() == uid) {
+                Report::warning(kind("Ingress"), ingress, reason, message).send_later(&self.cluster);
+            }
+        }
+    }
+}

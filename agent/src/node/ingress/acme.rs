@@ -1,0 +1,214 @@
+//! The leader orders and renews the certificates that Ingresses ask for; every machine answers the authority's challenges.
+//!
+//! Decides what is ordered when. A Secret that serves its names is left alone until it is due, whoever wrote it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::document::Document;
+use api::errors::ApiError;
+use api::{Object, keys};
+use ingress::Challenges;
+use ingress::acme::{self, Account, Failure, SERVER};
+use raft_store::{Revision, View};
+use serde_json::{Value, json};
+
+use super::{Ingresses, ROUND, kind};
+use crate::clock;
+use crate::context::MemberContext;
+use crate::objects::events::Report;
+use crate::objects::{Freshness, Target, WriteOptions};
+use crate::store::{Store, TransactionBuilder};
+
+/// Prefix of the proofs in the store; a token follows.
+const PROOFS: &str = "acme/";
+const LONGEST_ORDER: Duration = Duration::from_secs(240);
+/// After failures in a row. Let's Encrypt allows five an hour for a name.
+const PAUSES_S: [i64; 5] = [15, 120, 600, 1800, 3600];
+
+pub fn proofs(store: Store) -> Challenges {
+    Box::new(move |token| {
+        let (store, key) = (store.clone(), format!("{PROOFS}{token}"));
+        Box::pin(async move { Some(store.linearizable().await?.get(key.as_bytes())?.value().to_vec()) })
+    })
+}
+
+/// All that an order depends on: when any of it changes, it is looked at anew.
+#[derive(Clone, PartialEq)]
+struct Wish {
+    names: BTreeSet<String>,
+    /// Its part `acme` and the namespace of its account; or that there is none.
+    issuer: Result<(Value, String), String>,
+    secret: Option<Revision>,
+}
+
+/// By namespace and name of the Secret, with the first Ingress that asks. Several may share one.
+fn wishes<'a>(ingresses: &'a Ingresses, view: &View) -> BTreeMap<(String, String), (Wish, &'a Object)> {
+    let mut all = BTreeMap::new();
+    for ingress in
+        ingresses.ours().into_iter().filter(|one| !one.list("/status/loadBalancer/ingress").is_empty())
+    {
+        let Some((of, name)) = api::ingress::issuer(ingress) else { continue };
+        let entry = |of, name| {
+            view.get(
+                keys::object(kind(of), if kind(of).namespaced { ingress.namespace() } else { "" }, name)
+                    .as_bytes(),
+            )
+        };
+        let home = if kind(of).namespaced { ingress.namespace() } else { "kube-system" };
+        let issuer = entry(of, name).and_then(|entry| Object::from_slice(entry.value()).ok());
+        let issuer = issuer
+            .map(|one| (one.0["spec"]["acme"].clone(), home.into()))
+            .ok_or_else(|| format!("there is no {of} {name}"));
+        let listed = ingress.list("/spec/tls");
+        for tls in listed.iter().chain(listed.is_empty().then_some(&Value::Null)) {
+            let name = tls["secretName"].as_str().unwrap_or("");
+            let new = Wish {
+                names: BTreeSet::new(),
+                issuer: issuer.clone(),
+                secret: entry("Secret", name).map(|entry| entry.mod_revision()),
+            };
+            let (wish, _) = all.entry((ingress.namespace().into(), name.into())).or_insert((new, ingress));
+            wish.names.extend(
+                tls["hosts"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|host| host.as_str().map(String::from)),
+            );
+        }
+    }
+    all
+}
+
+/// Runs as long as the process does; works while this machine leads.
+pub async fn run(cluster: Arc<MemberContext>) {
+    let (mut leadership, mut views, mut ingresses) =
+        (cluster.store.leadership(), cluster.store.objects(), Ingresses::new());
+    // The wish as it was, the second of its next turn, and its failures in a row.
+    let mut turns: BTreeMap<(String, String), (Wish, i64, usize)> = BTreeMap::new();
+    while leadership.wait_for(|now| now.epoch.is_some()).await.is_ok() {
+        let view = views.borrow_and_update().clone();
+        ingresses.follow(&view);
+        let wishes = wishes(&ingresses, &view);
+        drop(view);
+        turns.retain(|key, (was, ..)| wishes.get(key).is_some_and(|(wish, _)| wish == was));
+        for (key, (wish, ingress)) in wishes {
+            let (wish, turn, failures) = turns.entry(key.clone()).or_insert((wish, 0, 0));
+            if clock::wall().as_second() < *turn || leadership.borrow().epoch.is_none() {
+                continue;
+            }
+            let tended =
+                tokio::time::timeout(LONGEST_ORDER, tend(&cluster, secret(&key.0, &key.1), wish, ingress))
+                    .await;
+            *turn =
+                tended.unwrap_or_else(|_| Err("the authority takes too long".into())).unwrap_or_else(|why| {
+                    let pause = PAUSES_S[(*failures).min(PAUSES_S.len() - 1)];
+                    let message =
+                        format!("No new certificate for Secret {:?}, next try in {pause} s: {why}", key.1);
+                    Report::warning(kind("Ingress"), ingress, "OrderFailed", &message).send_later(&cluster);
+                    *failures += 1;
+                    clock::wall().as_second() + pause
+                });
+        }
+        if turns.is_empty() && views.changed().await.is_err() {
+            return;
+        }
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+/// Orders if that is due. Answers the second at which to look again.
+async fn tend(
+    cluster: &MemberContext,
+    place: Target<'_>,
+    wish: &Wish,
+    ingress: &Object,
+) -> Result<i64, Failure> {
+    if wish.names.is_empty() || place.name.is_empty() {
+        return Err("spec.tls must name hosts and a secretName".into());
+    }
+    let (issuer, home) = wish.issuer.clone()?;
+    let (server, now) = (issuer["server"].as_str().unwrap_or(""), clock::wall().as_second());
+    if let Some(due) = read(cluster, place)
+        .await?
+        .and_then(|secret| acme::due(&secret, &wish.names, server))
+        .filter(|due| now < *due)
+    {
+        return Ok(due);
+    }
+    if let Some(name) = wish.names.iter().find(|name| name.starts_with('*')) {
+        return Err(format!(
+            "{name} needs the challenge DNS-01, which skein does not have: list the names one by one"
+        )
+        .into());
+    }
+    // Authorities issue few certificates for a name: none is ordered that could not be kept.
+    let trial = json!({"tls.crt": "AA==", "tls.key": "AA=="});
+    write(cluster, place, server, &trial, true).await?;
+    let kept = secret(&home, issuer["privateKeySecretRef"]["name"].as_str().unwrap_or(""));
+    let (account, new) = Account::open(&issuer, read(cluster, kept).await?.as_ref()).await?;
+    if let Some(data) = new {
+        write(cluster, kept, server, &data, false).await?;
+    }
+    let publish = |token, proof: String| async move {
+        let plan =
+            TransactionBuilder::new().put_for(&format!("{PROOFS}{token}"), proof.into_bytes(), LONGEST_ORDER);
+        Ok(cluster.store.transact(plan.build(), None).await.map(drop)?)
+    };
+    let data = account.order(&wish.names, publish).await?;
+    let due = acme::due(&Object(json!({"data": data})), &wish.names, server).filter(|due| now < *due);
+    let due =
+        due.ok_or("the new certificate is for other names, or old already: is this machine's clock right?")?;
+    write(cluster, place, server, &data, false).await?;
+    let message = format!(
+        "Secret {} has a new certificate; it is renewed at {}",
+        place.name,
+        jiff::Timestamp::from_second(due)?
+    );
+    Report::normal(kind("Ingress"), ingress, "Issued", &message).send(cluster).await;
+    Ok(due)
+}
+
+fn secret<'a>(namespace: &'a str, name: &'a str) -> Target<'a> {
+    Target { kind: kind("Secret"), namespace, name }
+}
+
+async fn read(cluster: &MemberContext, place: Target<'_>) -> Result<Option<Object>, ApiError> {
+    match cluster.objects.get(place, Freshness::Linearizable).await {
+        Err(ApiError::NotFound { .. }) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Other keys of the Secret stay.
+async fn write(
+    cluster: &MemberContext,
+    place: Target<'_>,
+    server: &str,
+    data: &Value,
+    dry_run: bool,
+) -> Result<(), ApiError> {
+    let options = WriteOptions { dry_run, ..WriteOptions::default() };
+    let filled = |mut secret: Object| {
+        secret.set_annotation(SERVER, server);
+        data.as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(key, value)| secret.set(&["data", key], value.clone()));
+        secret
+    };
+    match cluster.objects.change(place, options, |old| Ok(filled(old.clone()))).await {
+        Err(ApiError::NotFound { .. }) => {
+            let of = if data["tls.crt"].is_null() { "Opaque" } else { "kubernetes.io/tls" };
+            let value = filled(Object(json!({"metadata": {"name": place.name}, "type": of}))).0;
+            cluster
+                .objects
+                .create(place.kind, place.namespace, Document { value, repeated: Vec::new() }, options)
+                .await
+                .map(drop)
+        }
+        changed => changed.map(drop),
+    }
+}

@@ -1,0 +1,111 @@
+//! Who answers for the backends of Ingresses.
+//!
+//! Decides as for services' addresses: pods of dead machines get nothing, those of suspected ones only when nobody else is left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::keys;
+use control::health::Health;
+use ingress::{Backend, Endpoints, Protocol};
+use raft_store::View;
+use serde_json::Value;
+
+use super::kind;
+use crate::node::fabric::kept::{Kept, Key};
+use crate::node::fabric::services::{Slice, slice};
+
+pub struct Backends {
+    /// The ports and the external name of each.
+    services: Kept<(Vec<Value>, String)>,
+    slices: Kept<Slice>,
+    /// By the key of their service.
+    slices_of: BTreeMap<Key, Vec<Key>>,
+    unwell: Kept<(String, Health)>,
+    suspected: BTreeSet<String>,
+}
+
+impl Default for Backends {
+    fn default() -> Backends {
+        Backends {
+            services: Kept::of("Service", |service| {
+                Some((service.list("/spec/ports").into(), service.text("/spec/externalName").into()))
+            }),
+            slices: Kept::of("EndpointSlice", slice),
+            slices_of: BTreeMap::new(),
+            unwell: Kept::of("Node", |node| {
+                Some((node.name().into(), Health::of(node))).filter(|(_, health)| *health != Health::Well)
+            }),
+            suspected: BTreeSet::new(),
+        }
+    }
+}
+
+impl Backends {
+    /// Goes on to this view; true if anything differs.
+    pub fn follow(&mut self, view: &View, suspected: BTreeSet<String>) -> bool {
+        let mut differs = std::mem::replace(&mut self.suspected, suspected) != self.suspected;
+        self.services.follow(view, |_, _, _| differs = true);
+        self.unwell.follow(view, |_, _, _| differs = true);
+        self.slices.follow(view, |_, _, _| differs = true);
+        if differs {
+            self.slices_of.clear();
+            self.slices.entries().for_each(|(key, slice)| {
+                self.slices_of.entry(slice.service.clone()).or_default().push(key.clone())
+            });
+        }
+        differs
+    }
+
+    /// Or why it can have none.
+    pub fn endpoints(&self, backend: &Backend) -> Result<Endpoints, String> {
+        let (mut key, mut port, outside) = self.port(&backend.namespace, &backend.service, &backend.port)?;
+        let protocol =
+            backend.protocol.or_else(|| Protocol::named(port["appProtocol"].as_str()?)).unwrap_or_default();
+        if !outside.is_empty() {
+            let number = port["port"].as_u64().map_or(backend.port.clone(), |number| number.to_string());
+            let own = outside.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
+            let Some((name, namespace)) = own.and_then(|own| own.split_once('.')) else {
+                let ready = number.parse().map(|number| (outside.into(), number)).into_iter().collect();
+                return Ok(Endpoints { protocol, ready, lost: Vec::new() });
+            };
+            (key, port, _) = self.port(namespace, name, &number)?;
+        }
+        let [mut ready, mut doubtful, mut lost] = [const { Vec::new() }; 3];
+        for slice in self.slices_of.get(&key).into_iter().flatten().filter_map(|key| self.slices.get(key)) {
+            let Some((_, number)) =
+                slice.ports.iter().find(|(name, _)| name == port["name"].as_str().unwrap_or(""))
+            else {
+                continue;
+            };
+            for (address, node) in &slice.endpoints {
+                let list = match self.unwell.all().find(|(name, _)| name == node) {
+                    Some((_, Health::Dead)) => &mut lost,
+                    None if !self.suspected.contains(node) => &mut ready,
+                    _ => &mut doubtful,
+                };
+                list.push((address.to_string(), *number));
+            }
+        }
+        if ready.is_empty() { &mut ready } else { &mut lost }.append(&mut doubtful);
+        Ok(Endpoints { protocol, ready, lost })
+    }
+
+    /// The service's key, the port, and its external name: with one it need not list the port.
+    fn port(&self, namespace: &str, name: &str, wanted: &str) -> Result<(Key, &Value, &str), String> {
+        let key = keys::object(kind("Service"), namespace, name).into_bytes();
+        let (ports, outside) =
+            self.services.get(&key).ok_or_else(|| format!("There is no Service {name} in {namespace}"))?;
+        let is_it = |port: &&Value| {
+            port["protocol"] != "UDP"
+                && (port["name"] == wanted || port["port"].as_u64() == wanted.parse().ok())
+        };
+        let port = ports.iter().find(is_it).or((!outside.is_empty()).then_some(&Value::Null));
+        Ok((
+            key,
+            port.ok_or_else(|| {
+                format!("Service {name} has no port {wanted}: name a port of the Service, not of its pods")
+            })?,
+            outside,
+        ))
+    }
+}

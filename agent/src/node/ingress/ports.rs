@@ -1,0 +1,120 @@
+//! What the proxy takes of this machine: threads of its own, two ports, half of the descriptors at most, and a file for its log.
+
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{Object, keys};
+use ingress::{Dialer, Endpoints, Proxy, Routes};
+use nix::sys::resource::{Resource, getrlimit};
+use raft_store::View;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+
+use super::{acme, kind};
+use crate::clock::{blocking, spawn};
+use crate::context::{Listening, MemberContext};
+use crate::node::worker::probing::tls;
+
+const PORTS: [u16; 2] = [80, 443];
+const MOST_CLIENTS: u64 = 65_536;
+/// Below the data directory. When it is full it becomes `access.log.1`.
+const LOG: &str = "access.log";
+const LOG_BYTES: u64 = 64 << 20;
+const LOG_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub struct Ports {
+    is_wanted: bool,
+    /// From the first Ingress on. Its load must not hold up the agent's own work.
+    running: Option<(Arc<Proxy>, &'static Runtime)>,
+    served: [Option<JoinHandle<io::Result<()>>>; 2],
+}
+
+impl Ports {
+    pub fn want(&mut self, cluster: &MemberContext, has_ingresses: bool) {
+        self.is_wanted = has_ingresses && cluster.config.is_ingress;
+        if self.is_wanted && self.running.is_none() {
+            self.running =
+                start(cluster).inspect_err(|error| tracing::error!(%error, "the proxy cannot start")).ok();
+        }
+    }
+
+    pub fn set(&self, routes: Arc<Routes>, backends: Vec<Endpoints>) {
+        if let Some((proxy, _)) = &self.running {
+            proxy.set(routes, backends);
+        }
+    }
+
+    /// Opens or closes what is not as it is wanted.
+    pub fn open(&mut self, view: &View, me: &str) -> Listening {
+        let Some((proxy, threads)) = self.running.as_ref().filter(|_| self.is_wanted) else {
+            self.served.iter_mut().filter_map(Option::take).for_each(|served| served.abort());
+            return Listening::Unwanted;
+        };
+        proxy.sweep();
+        let (_there, mut state) = (threads.enter(), Listening::Open);
+        for (served, port) in self
+            .served
+            .iter_mut()
+            .zip(PORTS)
+            .filter(|(served, _)| served.as_ref().is_none_or(JoinHandle::is_finished))
+        {
+            let bound = match publisher(view, me, port) {
+                Some(pod) => Err(format!("pod {pod} publishes it")),
+                None => ingress::bind(([0; 4], port).into())
+                    .map_err(|error| format!("{}; 'ss -ltnp' shows who has it", error.kind())),
+            };
+            match bound {
+                Ok(listener) => *served = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443))),
+                Err(why) => {
+                    state =
+                        Listening::Hindered(format!("Port {port} of {me} is served once it is free: {why}"))
+                }
+            }
+        }
+        state
+    }
+}
+
+/// A published port has no socket, and gets the connections all the same.
+fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
+    let (prefix, text) = (keys::prefix(kind("Pod"), None), format!("\"hostPort\":{port}"));
+    let named = view
+        .prefix(prefix.as_bytes(), None)
+        .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
+    let found = named.filter_map(|entry| Object::from_slice(entry.value()).ok()).find(|pod| {
+        let mut ports =
+            pod.list("/spec/containers").iter().flat_map(|container| container["ports"].as_array()).flatten();
+        (pod.text("/spec/nodeName"), pod.text("/status/phase")) == (me, "Running")
+            && ports.any(|one| one["hostPort"] == port && one["protocol"] != "UDP")
+    });
+    found.map(|pod| pod.name().into())
+}
+
+fn start(cluster: &MemberContext) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
+    let share = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MOST_CLIENTS) as usize;
+    let dialer = Dialer::new(&tls::trusting_anybody().map_err(io::Error::other)?, share);
+    let threads = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
+    let proxy = Arc::new(Proxy::new(dialer, acme::proofs(cluster.store.clone()), share));
+    spawn(keep_log(proxy.clone(), cluster.config.data.join(LOG)));
+    Ok((proxy, Box::leak(Box::new(threads))))
+}
+
+async fn keep_log(proxy: Arc<Proxy>, path: PathBuf) {
+    loop {
+        let (lines, path) = (proxy.logged().await, path.clone());
+        // A full disk is told elsewhere.
+        let _ = blocking(move || append(&path, &lines)).await;
+        tokio::time::sleep(LOG_PAUSE).await;
+    }
+}
+
+fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
+    if path.metadata().is_ok_and(|file| file.len() > LOG_BYTES) {
+        std::fs::rename(path, path.with_extension("log.1"))?;
+    }
+    std::fs::File::options().append(true).create(true).mode(0o600).open(path)?.write_all(lines)
+}

@@ -1,0 +1,91 @@
+//! Which Ingresses are ours, and which of their annotations are acted upon.
+//!
+//! Decides both for the API server, the controller and the proxy alike. What an annotation means is the proxy's.
+
+use crate::Object;
+
+/// `spec.controller` of our classes, and the class that every cluster has.
+pub const CONTROLLER: &str = "skein.dev/ingress";
+pub const CLASS: &str = "skein";
+/// Namespace and name of the service whose address Ingresses have where there is an address pool.
+pub const SERVICE: (&str, &str) = ("kube-system", "skein-ingress");
+/// The condition of a Node whose proxy listens.
+pub const READY: &str = "IngressReady";
+/// Of the proxy's packets. No packet that was forwarded has it (RFC 5082): policies know the proxy by that.
+pub const PROXY_TTL: u32 = 255;
+pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
+
+const ISSUERS: [(&str, &str); 2] =
+    [("ClusterIssuer", "cert-manager.io/cluster-issuer"), ("Issuer", "cert-manager.io/issuer")];
+const KNOWN: &str = "allowlist-source-range app-root auth-realm auth-secret auth-secret-type auth-type backend-protocol \
+    denylist-source-range force-ssl-redirect permanent-redirect proxy-body-size proxy-connect-timeout proxy-read-timeout \
+    proxy-send-timeout rewrite-target ssl-redirect upstream-vhost use-regex whitelist-source-range x-forwarded-prefix";
+/// These keep strangers out, and we do not have them.
+const GUARDS: [&str; 2] = ["auth-url", "auth-tls-secret"];
+/// So do these words in a snippet of nginx' configuration.
+const GUARDING: [&str; 7] = ["deny", "internal", "auth_basic", "auth_request", "401", "403", "404"];
+
+pub fn class(ingress: &Object) -> &str {
+    let named = ingress.0["spec"]["ingressClassName"].as_str().filter(|name| !name.is_empty());
+    named.or(ingress.annotation("kubernetes.io/ingress.class")).unwrap_or("")
+}
+
+/// The IngressClass that it names decides, or the default one. Without such, we stand in for nginx' controller too.
+pub fn is_ours<'a>(ingress: &Object, mut classes: impl Iterator<Item = &'a Object>) -> bool {
+    let is_default =
+        |class: &Object| class.annotation("ingressclass.kubernetes.io/is-default-class") == Some("true");
+    let name = class(ingress);
+    let found = classes.find(|class| class.name() == name || name.is_empty() && is_default(class));
+    found.map_or(matches!(name, "" | CLASS | "nginx"), |class| class.text("/spec/controller") == CONTROLLER)
+}
+
+/// One that is to get a share of another's requests. It gets none.
+pub fn is_canary(ingress: &Object) -> bool {
+    ingress.annotation(&format!("{NGINX}canary")) == Some("true")
+}
+
+pub fn is_service(service: &Object) -> bool {
+    (service.namespace(), service.name()) == SERVICE
+}
+
+/// Kind and name of who issues its certificates.
+pub fn issuer(ingress: &Object) -> Option<(&'static str, &str)> {
+    ISSUERS.into_iter().find_map(|(kind, annotation)| Some((kind, ingress.annotation(annotation)?)))
+}
+
+/// Annotations for ingress controllers and cert-manager that mean nothing here.
+fn idle(ingress: &Object) -> impl Iterator<Item = (&str, &str)> {
+    let all = ingress.0["metadata"]["annotations"].as_object().into_iter().flatten();
+    all.filter_map(|(name, text)| Some((name.as_str(), text.as_str()?))).filter(|(name, _)| {
+        match name.strip_prefix(NGINX) {
+            Some(short) => !KNOWN.split(' ').any(|known| known == short),
+            None if ISSUERS.iter().any(|(_, known)| known == name) => false,
+            None => ["ingress.kubernetes.io/", "nginx.org/", "cert-manager.io/", "kubernetes.io/tls-acme"]
+                .iter()
+                .any(|part| name.contains(part)),
+        }
+    })
+}
+
+fn is_guard((name, text): &(&str, &str)) -> bool {
+    let short = name.strip_prefix(NGINX).unwrap_or("");
+    let mut words = text.split(|c: char| c.is_whitespace() || ";{".contains(c));
+    GUARDS.contains(&short) || short.ends_with("-snippet") && words.any(|word| GUARDING.contains(&word))
+}
+
+/// An annotation without which the Ingress would be open to more people than it is meant for.
+pub fn missing_guard(ingress: &Object) -> Option<&str> {
+    idle(ingress).find(is_guard).map(|(name, _)| name)
+}
+
+/// For whoever writes it.
+pub fn warnings(ingress: &Object) -> Vec<String> {
+    let told = idle(ingress).map(|said| match is_guard(&said) {
+        true => format!(
+            "{} is not supported, and may be what keeps strangers out: skein answers 503 while it is there",
+            said.0
+        ),
+        false => format!("{} has no effect: this release does not act upon it", said.0),
+    });
+    told.collect()
+}

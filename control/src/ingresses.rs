@@ -1,0 +1,103 @@
+//! Where Ingresses are reached: their class, their load balancer, their status.
+//!
+//! Decides that the balancer's service is made once there are an Ingress and an address pool, and stays: names point at its address.
+//! Must not touch what people change in it.
+
+use api::ingress::{self, CLASS, CONTROLLER, READY, SERVICE};
+use api::{Object, balancer};
+use serde_json::{Value, json};
+
+use super::basics::make;
+use super::conditions;
+use super::endpoints::{self, refilled};
+use super::health::Health;
+use super::key::ObjectKey;
+use super::step::{Context, Step};
+
+/// Of the addresses that no other service gets.
+const ADDRESS: &str = "10.43.0.80";
+/// Says that the status is ours to take back.
+const SERVED: &str = "skein.dev/served";
+
+pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
+    let all = |kind| cx.world.of_kind(kind).map(|(_, known)| &known.object);
+    let is_ours = |object: &Object| ingress::is_ours(object, all("IngressClass"));
+    let listens = |node: &&Object| {
+        Health::of(node) == Health::Well && conditions::holds(node, "Ready") && conditions::holds(node, READY)
+    };
+    let machines: Vec<(&str, &str)> = all("Node")
+        .filter(listens)
+        .map(|node| (node.name(), node.text("/status/addresses/0/address")))
+        .collect();
+    let mut step = Step::default();
+    if cx.known(&ObjectKey::of("IngressClass", "", CLASS)).is_none() {
+        make(
+            cx,
+            "IngressClass",
+            "",
+            json!({"metadata": {"name": CLASS}, "spec": {"controller": CONTROLLER}}),
+            &mut step,
+        );
+    }
+    let service = cx.known(&ObjectKey::of("Service", SERVICE.0, SERVICE.1)).map(|known| &known.object);
+    match service {
+        Some(service) => lead_to(cx, service, &machines, &mut step),
+        None if all("AddressPool").next().is_some() && all("Ingress").any(is_ours) => {
+            make(cx, "Service", SERVICE.0, made(), &mut step)
+        }
+        None => {}
+    }
+    let addresses: Vec<Value> = match service.and_then(balancer::given) {
+        Some((address, _)) => vec![json!({"ip": address})],
+        None => machines.iter().map(|(_, address)| json!({"ip": address})).collect(),
+    };
+    let statuses = cx.world.of_kind("Ingress").map(|(key, known)| {
+        let (mut step, mut object) = (Step::default(), known.object.clone());
+        let annotations = object.metadata_mut().get_mut("annotations").and_then(Value::as_object_mut);
+        if annotations.and_then(|all| all.remove(SERVED)).is_some() {
+            object.set(&["status", "loadBalancer"], json!({}));
+        }
+        if is_ours(&object) && !addresses.is_empty() {
+            object.set_annotation(SERVED, "true");
+            object.set(&["status", "loadBalancer"], json!({"ingress": addresses}));
+        }
+        step.put_changed(key, known, object);
+        step
+    });
+    std::iter::once(step).chain(statuses).collect()
+}
+
+fn ports() -> Vec<Value> {
+    [("http", 80), ("https", 443)]
+        .map(|(name, port)| json!({"name": name, "port": port, "protocol": "TCP"}))
+        .into()
+}
+
+fn made() -> Value {
+    let spec = json!({
+        "type": "LoadBalancer", "clusterIP": ADDRESS, "clusterIPs": [ADDRESS], "ports": ports(),
+        "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false,
+    });
+    json!({"metadata": {"name": SERVICE.1}, "spec": spec, "status": {"loadBalancer": {}}})
+}
+
+/// The service's endpoints are the machines that listen.
+fn lead_to(cx: &Context<'_>, service: &Object, machines: &[(&str, &str)], step: &mut Step) {
+    let conditions = json!({"ready": true, "serving": true, "terminating": false});
+    let listed = machines
+        .iter()
+        .map(|(name, address)| json!({"addresses": [address], "conditions": conditions, "nodeName": name}))
+        .collect();
+    let key = ObjectKey::of("EndpointSlice", SERVICE.0, SERVICE.1);
+    match cx.known(&key) {
+        Some(known) => step.put_changed(&key, known, refilled(known, ports(), listed)),
+        None if service.is_deleting() => {}
+        None => {
+            let owner = json!({"apiVersion": "v1", "kind": "Service", "name": SERVICE.1, "uid": service.uid(), "controller": true});
+            let metadata = json!({"name": SERVICE.1, "labels": {endpoints::SERVICE: SERVICE.1}, "ownerReferences": [owner]});
+            let slice =
+                json!({"metadata": metadata, "addressType": "IPv4", "endpoints": listed, "ports": ports()});
+            make(cx, "EndpointSlice", SERVICE.0, slice, step);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! A request's body on its way to a backend: streamed, counted, and ended where it is too large.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+
+/// What has become of a body so far.
+#[derive(Default)]
+pub struct Progress {
+    pub bytes: AtomicU64,
+    /// What its client has done wrong.
+    pub fault: OnceLock<StatusCode>,
+}
+
+/// By default an empty one.
+#[derive(Default)]
+pub struct Upload {
+    source: Option<(Incoming, Arc<Progress>)>,
+    limit: u64,
+}
+
+impl Upload {
+    pub fn new(body: Incoming, limit: u64) -> Upload {
+        Upload { source: (!body.is_end_stream()).then(|| (body, Arc::default())), limit }
+    }
+
+    /// None for an empty one.
+    pub fn progress(&self) -> Option<Arc<Progress>> {
+        self.source.as_ref().map(|(_, progress)| progress.clone())
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = &'static str;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let Upload { source: Some((body, progress)), limit } = self.get_mut() else {
+            return Poll::Ready(None);
+        };
+        let fail = |status| progress.fault.get_or_init(|| status).canonical_reason().unwrap_or("");
+        Poll::Ready(ready!(Pin::new(body).poll_frame(cx)).map(|frame| {
+            let frame = frame.map_err(|_| fail(StatusCode::BAD_REQUEST))?;
+            let size = frame.data_ref().map_or(0, Bytes::len) as u64;
+            let fits = progress.bytes.fetch_add(size, Relaxed) + size <= *limit;
+            if fits { Ok(frame) } else { Err(fail(StatusCode::PAYLOAD_TOO_LARGE)) }
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.source.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.source.as_ref().map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+    }
+}

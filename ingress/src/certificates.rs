@@ -1,0 +1,64 @@
+//! Certificates out of Secrets, and which of them a client is shown.
+
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
+
+use api::Object;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rustls::crypto::ring::default_provider;
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::target::by_host;
+
+/// For names that have none: a browser's warning says more than a failed handshake.
+static STAND_IN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
+    let (key, mut fields) = (rcgen::KeyPair::generate().ok()?, rcgen::CertificateParams::default());
+    fields.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
+    pair(fields.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
+});
+
+/// By the keys of [`by_host`]. A host may be listed and have none.
+#[derive(Default)]
+pub struct Certificates(pub HashMap<String, Option<Arc<CertifiedKey>>>);
+
+impl Certificates {
+    pub fn lists(&self, host: &str) -> bool {
+        by_host(&self.0, host).count() > usize::from(self.0.contains_key(""))
+    }
+
+    pub fn shown_for(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        by_host(&self.0, host).find_map(Clone::clone).or_else(|| STAND_IN.clone())
+    }
+}
+
+pub fn content(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
+    let bytes = secret.0["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
+    bytes.ok_or_else(|| format!("it has no key {key:?}"))
+}
+
+pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
+    pair(&content(secret, "tls.crt")?, &content(secret, "tls.key")?)
+}
+
+fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
+    let [chain, key] = [chain, key].map(|file| file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file));
+    let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
+    let chain = chain.filter(|chain| !chain.is_empty()).ok_or("tls.crt holds no certificates in PEM")?;
+    let key =
+        PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key holds no key in PEM without a password")?;
+    let key = default_provider().key_provider.load_private_key(key);
+    let pair = CertifiedKey::new(
+        chain,
+        key.map_err(|_| "tls.key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")?,
+    );
+    match pair.keys_match() {
+        Err(rustls::Error::InconsistentKeys(_)) => {
+            Err("tls.key is not the key of the first certificate in tls.crt".into())
+        }
+        // What else is odd, such as version 1, is for clients to judge.
+        _ => Ok(Arc::new(pair)),
+    }
+}

@@ -1,0 +1,20 @@
+//! The proxy's clocks and tasks: the only place of this crate where they come from.
+
+#![expect(clippy::disallowed_methods, reason = "this is the module that reads clocks and starts tasks")]
+
+pub fn now() -> tokio::time::Instant {
+    tokio::time::Instant::now()
+}
+
+pub fn wall() -> jiff::Timestamp {
+    jiff::Timestamp::now()
+}
+
+/// It ends with its connection.
+pub fn spawn(task: impl Future<Output: Send> + Send + 'static) {
+    tokio::spawn(task);
+}
+
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::task::spawn_blocking(work).await.ok()
+}

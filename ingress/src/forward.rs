@@ -1,0 +1,117 @@
+//! One request to the endpoints of its backend, in turn, until one answers.
+//!
+//! Decides what is tried again: whatever was not sent, and what has no body and may be done twice (RFC 9110, 9.2.2).
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::{Request, Response, StatusCode};
+
+use crate::body::Upload;
+use crate::log::Entry;
+use crate::settings::Settings;
+use crate::upstream::{Dialer, Endpoint, IDLE, Lease};
+
+/// Endpoints that one request is offered to.
+const TRIES: usize = 5;
+/// How often a request that waits looks whether that is of any use.
+const LOOK: Duration = Duration::from_millis(250);
+/// No server closes a connection so soon after its last request: what cannot be sent twice does not meet a close.
+const FRESH: Duration = Duration::from_millis(900);
+
+/// The endpoints of a backend.
+pub struct Pool {
+    pub endpoints: Vec<Arc<Endpoint>>,
+    pub turn: AtomicUsize,
+}
+
+impl Pool {
+    pub async fn ask(
+        &self,
+        mut request: Request<Upload>,
+        settings: &Settings,
+        dialer: &Dialer,
+        entry: &mut Entry,
+    ) -> Result<(Response<Incoming>, Lease), StatusCode> {
+        let progress = request.body().progress();
+        let may_repeat = progress.is_none() && request.method().is_idempotent();
+        let (later, first) =
+            self.endpoints.split_at(self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1));
+        let (mut failure, mut tries) = (StatusCode::SERVICE_UNAVAILABLE, 0..TRIES);
+        for endpoint in first.iter().chain(later) {
+            let is_lost = || {
+                endpoint.is_lost.load(Relaxed)
+                    && self.endpoints.iter().any(|other| !other.is_lost.load(Relaxed))
+            };
+            if is_lost() || tries.next().is_none() {
+                continue;
+            }
+            entry.endpoint = Some(endpoint.name.clone());
+            failure = StatusCode::BAD_GATEWAY;
+            // A kept connection that fails says nothing of its endpoint: a new one follows.
+            let mut kept = endpoint.reuse(if may_repeat { IDLE } else { FRESH });
+            for _ in 0..=usize::from(kept.is_some()) {
+                let mut lease = match kept.take() {
+                    Some(lease) => lease,
+                    None => match wait(Box::pin(endpoint.dial(dialer)).as_mut(), settings.connect, || {
+                        (!is_lost()).then_some(0)
+                    })
+                    .await
+                    {
+                        Some(Ok(lease)) => lease,
+                        Some(Err(_)) => break,
+                        None => {
+                            failure = StatusCode::GATEWAY_TIMEOUT;
+                            break;
+                        }
+                    },
+                };
+                let spare = may_repeat.then(|| copy(&request));
+                let moved = || {
+                    (!may_repeat || !is_lost())
+                        .then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
+                };
+                let outcome = wait(pin!(lease.send(request)), settings.answer, moved).await;
+                if let Some(fault) = progress.as_ref().and_then(|body| body.fault.get()) {
+                    return Err(*fault);
+                }
+                request = match outcome {
+                    Some(Ok(response)) => return Ok((response, lease)),
+                    Some(Err(mut error)) => error.take_message().or(spare).ok_or(failure)?,
+                    None => spare.filter(|_| is_lost()).ok_or(StatusCode::GATEWAY_TIMEOUT)?,
+                };
+                if is_lost() {
+                    break;
+                }
+            }
+        }
+        Err(failure)
+    }
+}
+
+/// Gives up when `moved` has said the same for so long, or says none.
+async fn wait<F: Future>(
+    mut work: Pin<&mut F>,
+    limit: Duration,
+    moved: impl Fn() -> Option<u64>,
+) -> Option<F::Output> {
+    let (mut last, mut waited) = (0, Duration::ZERO);
+    while waited < limit {
+        if let Ok(done) = tokio::time::timeout(LOOK, &mut work).await {
+            return Some(done);
+        }
+        let now = moved()?;
+        (last, waited) = (now, if now == last { waited + LOOK } else { Duration::ZERO });
+    }
+    None
+}
+
+fn copy(request: &Request<Upload>) -> Request<Upload> {
+    let mut copy = Request::default();
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    *copy.headers_mut() = request.headers().clone();
+    copy
+}

@@ -1,0 +1,204 @@
+//! Where requests of HTTP/1 begin and end, read more strictly than hyper does (RFC 9112).
+//!
+//! hyper takes a bare line feed, and picks one of two lengths; a proxy in front of us may read these otherwise. From the first such byte
+//! on, hyper is handed zeros, which it answers with 400 and a close, in their turn.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+
+/// Of a request's head, and so of any line.
+pub const LONGEST_HEAD: usize = 64 << 10;
+/// How long a client that still sends is heard out: a close before that would take our answer with it.
+const LINGER: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Place {
+    #[default]
+    Between,
+    /// With what a header has said of the body.
+    Head(Option<Length>),
+    Body(u64),
+    ChunkSize,
+    Chunk(u64),
+    ChunkEnd,
+    Trailers,
+    Broken,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Length {
+    Bytes(u64),
+    Chunked,
+}
+
+#[derive(Default)]
+pub struct Framing {
+    place: Place,
+    line: Vec<u8>,
+}
+
+impl Framing {
+    /// Takes the next bytes. Answers how many of them are right.
+    pub fn take(&mut self, bytes: &[u8]) -> usize {
+        let mut at = 0;
+        while at < bytes.len() {
+            let rest = &bytes[at..];
+            match &mut self.place {
+                Place::Broken => break,
+                Place::Body(left) | Place::Chunk(left) => {
+                    let taken = (rest.len() as u64).min(*left);
+                    *left -= taken;
+                    at += taken as usize;
+                }
+                _ => {
+                    let end = rest.iter().position(|byte| *byte == b'\n');
+                    self.line.extend_from_slice(&rest[..end.unwrap_or(rest.len())]);
+                    at += end.unwrap_or(rest.len());
+                    if self.line.len() > LONGEST_HEAD {
+                        self.place = Place::Broken;
+                    } else if end.is_some() {
+                        self.place = self.after_line().unwrap_or(Place::Broken);
+                        self.line.clear();
+                        at += usize::from(self.place != Place::Broken);
+                    }
+                }
+            }
+            self.place = match self.place {
+                Place::Body(0) => Place::Between,
+                Place::Chunk(0) => Place::ChunkEnd,
+                place => place,
+            };
+        }
+        at
+    }
+
+    fn after_line(&self) -> Option<Place> {
+        let line = self.line.strip_suffix(b"\r").filter(|line| !line.contains(&b'\r'))?;
+        Some(match (self.place, line.is_empty()) {
+            (Place::Between | Place::Head(None) | Place::Trailers, true) => Place::Between,
+            (Place::Between, false) => Place::Head(None),
+            (Place::Head(Some(Length::Bytes(count))), true) => Place::Body(count),
+            (Place::Head(Some(Length::Chunked)) | Place::ChunkEnd, true) => Place::ChunkSize,
+            (Place::Head(known), false) => {
+                match (field(line, b"content-length:"), field(line, b"transfer-encoding:"), known) {
+                    (None, None, _) => Place::Head(known),
+                    (Some(count), _, None) => Place::Head(Some(Length::Bytes(number(count, 10)?))),
+                    (_, Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => {
+                        Place::Head(Some(Length::Chunked))
+                    }
+                    _ => return None,
+                }
+            }
+            (Place::ChunkSize, _) => match number(line.split(|byte| *byte == b';').next()?, 16)? {
+                0 => Place::Trailers,
+                size => Place::Chunk(size),
+            },
+            (Place::Trailers, false) => Place::Trailers,
+            _ => return None,
+        })
+    }
+}
+
+fn field<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+    let (found, value) = line.split_at_checked(name.len())?;
+    found.eq_ignore_ascii_case(name).then(|| value.trim_ascii())
+}
+
+fn number(digits: &[u8], radix: u32) -> Option<u64> {
+    u64::from_str_radix(std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?, radix).ok()
+}
+
+/// What a connection and its requests tell each other.
+#[derive(Default)]
+pub struct Signs {
+    pub is_broken: AtomicBool,
+    /// It speaks another protocol from here on.
+    pub is_upgraded: AtomicBool,
+}
+
+/// A client's connection, read strictly.
+pub struct Strict<S> {
+    stream: S,
+    framing: Framing,
+    signs: Arc<Signs>,
+    lingers: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S> Strict<S> {
+    pub fn new(stream: S, signs: Arc<Signs>) -> Strict<S> {
+        Strict { stream, framing: Framing::default(), signs, lingers: None }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        if !self.signs.is_upgraded.load(Relaxed) {
+            let new = &mut buffer.filled_mut()[before..];
+            let right = self.framing.take(new);
+            new[right..].fill(0);
+            if self.framing.place == Place::Broken {
+                self.signs.is_broken.store(true, Relaxed);
+                // hyper looks at a head again only when it seems to be whole.
+                buffer.put_slice(
+                    &b"\r\n\r\n"
+                        [..buffer.remaining().min(4).min(4 * (buffer.filled().len() - before - right))],
+                );
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Strict { stream, framing, signs, lingers } = self.get_mut();
+        if lingers.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+        }
+        if framing.place != Place::Between && !signs.is_upgraded.load(Relaxed) {
+            let (end, mut room) =
+                (lingers.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER))), [0; 8192]);
+            while end.as_mut().poll(cx).is_pending() {
+                let mut rest = ReadBuf::new(&mut room);
+                ready!(Pin::new(&mut *stream).poll_read(cx, &mut rest))?;
+                if rest.filled().is_empty() {
+                    break;
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}

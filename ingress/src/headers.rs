@@ -1,0 +1,89 @@
+//! Which headers pass, and what a backend is told of the client.
+//!
+//! Decides that nothing which a client says of where it comes from is passed on as true.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hyper::Version;
+use hyper::header::{CONNECTION, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, TE, UPGRADE};
+use hyper::http::request::Parts;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::framing::Signs;
+use crate::settings::Settings;
+
+static FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static CLAIMED: HeaderName = HeaderName::from_static("x-original-forwarded-for");
+static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+static ASKED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+static PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+static PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+static PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
+/// The other end of a connection.
+pub struct Client {
+    pub address: IpAddr,
+    /// The same as text.
+    pub shown: HeaderValue,
+    pub has_tls: bool,
+    pub signs: Arc<Signs>,
+    pub _place: OwnedSemaphorePermit,
+}
+
+/// Takes out what is about one connection only (RFC 9110, 7.6.1), and what else `goes`.
+pub fn end_to_end(headers: &mut HeaderMap, goes: impl Fn(&str) -> bool) {
+    let lines = headers.get_all(CONNECTION);
+    let named: Vec<&[u8]> =
+        lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).take(32).collect();
+    let is_local = |name: &str| {
+        matches!(
+            name,
+            "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
+        ) || named.iter().any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let gone: Vec<HeaderName> =
+        headers.keys().filter(|name| is_local(name.as_str()) || goes(name.as_str())).cloned().collect();
+    gone.iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// CGI reads `_` as `-`, and makes `Proxy` the variable that names a proxy.
+fn is_ours_to_say(name: &str) -> bool {
+    if name.contains('_') {
+        return is_ours_to_say(&name.replace('_', "-"));
+    }
+    name.starts_with("x-forwarded-") || matches!(name, "x-real-ip" | "forwarded" | "proxy" | "expect")
+}
+
+/// Makes a client's headers those for a backend. `Upgrade` is among them if it is passed on.
+pub fn for_backend(head: &mut Parts, authority: HeaderValue, client: &Client, settings: &Settings) {
+    let headers = &mut head.headers;
+    // Within HTTP/2 to the backend a client could ask for any path.
+    let is_harmless =
+        |to: &&HeaderValue| !to.as_bytes().windows(2).any(|pair| pair.eq_ignore_ascii_case(b"h2"));
+    let upgrade =
+        headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
+    let (trailers, claimed) =
+        (headers.get(TE).filter(|te| *te == "trailers").cloned(), headers.get(&FOR).cloned());
+    // HTTP/2 may split what HTTP/1 wants in one line.
+    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let cookie =
+        (cookies.len() > 1).then(|| HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok()).flatten();
+    end_to_end(headers, is_ours_to_say);
+    let (scheme, port) = if client.has_tls { ("https", "443") } else { ("http", "80") };
+    headers.reserve(6);
+    let mut put =
+        |name: &HeaderName, value: Option<HeaderValue>| drop(value.map(|value| headers.insert(name, value)));
+    put(&HOST, Some(settings.host.as_ref().unwrap_or(&authority).clone()));
+    put(&FOR, Some(client.shown.clone()));
+    put(&REAL_IP, Some(client.shown.clone()));
+    put(&ASKED_HOST, Some(authority));
+    put(&PROTO, Some(HeaderValue::from_static(scheme)));
+    put(&PORT, Some(HeaderValue::from_static(port)));
+    put(&PREFIX, settings.prefix.clone());
+    put(&CLAIMED, claimed);
+    put(&COOKIE, cookie);
+    put(&TE, trailers);
+    put(&CONNECTION, upgrade.is_some().then(|| HeaderValue::from_static("upgrade")));
+    put(&UPGRADE, upgrade);
+}

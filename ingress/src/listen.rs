@@ -1,0 +1,124 @@
+//! Clients' connections: taken, greeted, and read as HTTP/1 or HTTP/2.
+//!
+//! Decides how long a client may take. Must not look into requests.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use socket2::{Domain, Socket, Type};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use crate::clock;
+use crate::framing::{LONGEST_HEAD, Strict};
+use crate::headers::Client;
+use crate::proxy::Proxy;
+use crate::upstream::KEEPALIVE;
+
+/// For the handshake, for the next request, and for taking a piece of an answer. Longer than balancers in front keep theirs.
+const PATIENCE: Duration = Duration::from_secs(75);
+/// After a connection that could not be taken.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Takes a port. Connections inherit its options.
+pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
+    socket.set_reuse_address(true)?;
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&KEEPALIVE.with_time(PATIENCE / 2))?;
+    socket.set_tcp_user_timeout(Some(PATIENCE))?;
+    socket.bind(&address.into())?;
+    socket.listen(4096)?;
+    Ok(socket.into())
+}
+
+/// Serves a port until this is dropped; connections that are open then go on.
+pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: bool) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener)?;
+    let tls = has_tls.then(|| acceptor(proxy.clone())).transpose().map_err(io::Error::other)?;
+    while let Ok(_place) = proxy.places.clone().acquire_owned().await {
+        let Ok((stream, peer)) = listener.accept().await else {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        };
+        let shown = peer.ip().to_string().parse().map_err(io::Error::other)?;
+        let client = Arc::new(Client { address: peer.ip(), shown, has_tls, signs: Arc::default(), _place });
+        match tls.clone() {
+            Some(tls) => clock::spawn(secure(proxy.clone(), client, stream, tls)),
+            None => clock::spawn(plain(proxy.clone(), client, stream)),
+        }
+    }
+    Ok(())
+}
+
+fn acceptor(proxy: Arc<Proxy>) -> Result<TlsAcceptor, rustls::Error> {
+    let builder =
+        rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let mut config =
+        builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(proxy);
+    config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+    config.ticketer = rustls::crypto::ring::Ticketer::new()?;
+    Ok(Arc::new(config).into())
+}
+
+async fn plain(proxy: Arc<Proxy>, client: Arc<Client>, stream: TcpStream) -> io::Result<()> {
+    let mut first = [0; 4];
+    timeout(PATIENCE, stream.peek(&mut first)).await??;
+    speak(proxy, client, stream, first == *b"PRI ").await;
+    Ok(())
+}
+
+async fn secure(
+    proxy: Arc<Proxy>,
+    client: Arc<Client>,
+    stream: TcpStream,
+    tls: TlsAcceptor,
+) -> io::Result<()> {
+    let stream = timeout(PATIENCE, tls.accept(stream)).await??;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    speak(proxy, client, stream, is_http2).await;
+    Ok(())
+}
+
+async fn speak(
+    proxy: Arc<Proxy>,
+    client: Arc<Client>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    is_http2: bool,
+) {
+    let requests = AtomicU64::new(0);
+    let service = service_fn(|request| {
+        requests.fetch_add(1, Relaxed);
+        let (proxy, client) = (proxy.clone(), client.clone());
+        async move { Ok::<_, Infallible>(proxy.answer(request, &client).await) }
+    });
+    if !is_http2 {
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(PATIENCE)
+            .max_buf_size(LONGEST_HEAD)
+            .title_case_headers(true);
+        let stream = TokioIo::new(Strict::new(stream, client.signs.clone()));
+        return drop(builder.serve_connection(stream, service).with_upgrades().await);
+    }
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder.timer(TokioTimer::new()).keep_alive_interval(PATIENCE).max_header_list_size(LONGEST_HEAD as u32);
+    let (mut connection, mut seen) = (Box::pin(builder.serve_connection(TokioIo::new(stream), service)), 0);
+    while timeout(PATIENCE, &mut connection).await.is_err() {
+        match requests.load(Relaxed) {
+            0 => return,
+            count if count == seen => connection.as_mut().graceful_shutdown(),
+            count => seen = count,
+        }
+    }
+}

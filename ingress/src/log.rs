@@ -1,0 +1,104 @@
+//! The access log: a line for each request in the combined format, and behind it host, seconds, Ingress and endpoint.
+//!
+//! Decides that lines are lost rather than requests held up. Must not write files: the agent takes the lines.
+
+use std::io::Write;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use hyper::header::{HeaderValue, REFERER, USER_AGENT};
+use hyper::http::request::Parts;
+use hyper::{Method, Uri, Version};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::clock;
+
+const MOST_WAITING: usize = 16 << 20;
+/// nginx' status for a client that left before its answer.
+const LEFT: u16 = 499;
+
+#[derive(Default)]
+pub struct Log {
+    waiting: Mutex<Waiting>,
+    written: Notify,
+}
+
+#[derive(Default)]
+struct Waiting {
+    lines: Vec<u8>,
+    /// The time of the first of them, which counts for all.
+    time: String,
+}
+
+impl Log {
+    /// The lines since the last call, once there are any.
+    pub async fn take(&self) -> Vec<u8> {
+        self.written.notified().await;
+        std::mem::take(&mut self.waiting().lines)
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Written when it is dropped: with the answer's end, or the client's leaving.
+pub struct Entry {
+    log: Arc<Log>,
+    began: Instant,
+    client: HeaderValue,
+    line: (Method, Uri, Version),
+    /// Referer, user agent, host.
+    said: [Option<HeaderValue>; 3],
+    pub status: u16,
+    pub bytes: usize,
+    pub owner: Option<Arc<str>>,
+    pub endpoint: Option<Arc<str>>,
+}
+
+impl Entry {
+    pub fn begin(log: Arc<Log>, client: HeaderValue, head: &Parts, host: Option<HeaderValue>) -> Box<Entry> {
+        let said = [head.headers.get(REFERER).cloned(), head.headers.get(USER_AGENT).cloned(), host];
+        let line = (head.method.clone(), head.uri.clone(), head.version);
+        Box::new(Entry {
+            log,
+            began: clock::now(),
+            client,
+            line,
+            said,
+            status: LEFT,
+            bytes: 0,
+            owner: None,
+            endpoint: None,
+        })
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let Entry { line: (method, uri, version), status, bytes, .. } = &*self;
+        let [referer, agent, host] = self
+            .said
+            .each_ref()
+            .map(|said| said.as_ref().map_or(&b"-"[..], HeaderValue::as_bytes).escape_ascii());
+        let [owner, endpoint] = [&self.owner, &self.endpoint].map(|name| name.as_deref().unwrap_or("-"));
+        let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
+        let (mut rest, millis) = (Vec::with_capacity(256), self.began.elapsed().as_millis() as u64);
+        let _ = writeln!(
+            rest,
+            r#""{method} {path} {version:?}" {status} {bytes} "{referer}" "{agent}" "{host}" {}.{:03} {owner} {endpoint}"#,
+            millis / 1000,
+            millis % 1000
+        );
+        let Waiting { lines, time } = &mut *self.log.waiting();
+        if lines.is_empty() {
+            *time = clock::wall().strftime(" - - [%d/%b/%Y:%T +0000] ").to_string();
+            self.log.written.notify_one();
+        }
+        if lines.len() < MOST_WAITING {
+            [self.client.as_bytes(), time.as_bytes(), &rest]
+                .iter()
+                .for_each(|part| lines.extend_from_slice(part));
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Basic authentication (RFC 7617) against what `htpasswd` writes.
+//!
+//! Decides who is let in. Hashes are slow by design: they are made beside the requests' threads, one at a time, and once for a password.
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
+
+use api::Object;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::header::HeaderValue;
+use md5::{Digest, Md5};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
+use tokio::sync::Semaphore;
+
+use crate::certificates::content;
+use crate::clock;
+
+/// The limits of `htpasswd`.
+const LONGEST_PASSWORD: usize = 255;
+const HIGHEST_COST: u32 = 17;
+
+static HASHING: Semaphore = Semaphore::const_new(1);
+
+pub struct Users {
+    /// By name: the hash, and a quick one of the password that was found to fit it.
+    known: HashMap<Vec<u8>, (String, OnceLock<Vec<u8>>)>,
+    /// For `WWW-Authenticate`.
+    pub challenge: HeaderValue,
+}
+
+impl Users {
+    /// Of the file under `auth`, or of a map from names to hashes.
+    pub fn of(secret: &Object, is_map: bool, realm: &str) -> Result<Users, String> {
+        let text = |key: &str| content(secret, key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let names = secret.0["data"].as_object().into_iter().flat_map(|data| data.keys());
+        let file = match is_map {
+            true => names.map(|name| text(name).map(|hash| format!("{name}:{hash}\n"))).collect(),
+            false => text("auth"),
+        }?;
+        let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let known = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
+            let mut fields = line.split(':');
+            let (name, hash) = (fields.next().unwrap_or(""), fields.next().unwrap_or(""));
+            let is_bcrypt =
+                hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() <= HIGHEST_COST);
+            match is_bcrypt || hash.starts_with("$apr1$") || hash.starts_with("{SHA}") {
+                true => Ok((name.into(), (hash.into(), OnceLock::new()))),
+                false => {
+                    Err("a line is not NAME:HASH with bcrypt, apr1 or SHA-1: 'htpasswd -nB NAME' makes one")
+                }
+            }
+        });
+        let realm = realm.replace(char::is_control, " ").replace('\\', r"\\").replace('"', "\\\"");
+        let challenge = format!("Basic realm=\"{realm}\"").parse().map_err(|_| "the realm is no text")?;
+        Ok(Users { known: known.collect::<Result<_, _>>()?, challenge })
+    }
+
+    /// Something, if the header names a user with the right password.
+    pub async fn admit(&self, authorization: Option<&HeaderValue>) -> Option<()> {
+        let (scheme, encoded) = authorization?.to_str().ok()?.split_once(' ')?;
+        let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let (name, rest) = pair.split_at(pair.iter().position(|byte| *byte == b':')?);
+        let (hash, proved) = self.known.get(name).filter(|_| rest.len() <= LONGEST_PASSWORD + 1)?;
+        let quick = digest(&SHA256, &[hash.as_bytes(), rest].concat()).as_ref().to_vec();
+        if proved.get() == Some(&quick) {
+            return Some(());
+        }
+        let (turn, hash, password) = (HASHING.acquire().await, hash.clone(), rest[1..].to_vec());
+        let (is_right, _) = clock::blocking(move || (fits(&password, &hash), turn)).await?;
+        is_right.then(|| drop(proved.set(quick)))
+    }
+}
+
+fn fits(password: &[u8], hash: &str) -> bool {
+    // By their digests: the time of a comparison tells nothing then.
+    let same = |one: &str, other: &str| Md5::digest(one) == Md5::digest(other) && one == other;
+    if let Some((salt, sum)) = hash.strip_prefix("$apr1$").and_then(|rest| rest.split_once('$')) {
+        return same(&apr1(password, salt.as_bytes()), sum);
+    }
+    match hash.strip_prefix("{SHA}") {
+        Some(sum) => same(&STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)), sum),
+        None => bcrypt::verify(password, hash).unwrap_or(false),
+    }
+}
+
+/// Apache's variant of MD5-crypt, the default of `htpasswd`.
+fn apr1(password: &[u8], salt: &[u8]) -> String {
+    const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    /// The bytes of the sum, from the highest of the number that is written.
+    const ORDER: [usize; 16] = [11, 4, 10, 5, 3, 9, 15, 2, 8, 14, 1, 7, 13, 0, 6, 12];
+    let length = password.len();
+    let mut seed = [password, b"$apr1$", salt].concat();
+    seed.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(length));
+    seed.extend(
+        (0..usize::BITS - length.leading_zeros())
+            .map(|bit| if length >> bit & 1 == 1 { 0 } else { password[0] }),
+    );
+    let sum = (0..1000).fold(Md5::digest(seed), |sum, round| {
+        let (first, last) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
+        let unless = |every, part| if round % every == 0 { &[][..] } else { part };
+        Md5::digest([first, unless(3, salt), unless(7, password), last].concat())
+    });
+    let number = u128::from_be_bytes(ORDER.map(|at| sum[at]));
+    (0..22).map(|place| char::from(DIGITS[(number >> (6 * place)) as usize & 63])).collect()
+}

@@ -1,0 +1,239 @@
+//! What becomes of a request: its route, the route's guards, the backend.
+//!
+//! Decides their order. A request keeps the table that it began with; a new table keeps the connections to endpoints that stay.
+
+mod answer;
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use hyper::body::{Body, Incoming};
+use hyper::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
+    WWW_AUTHENTICATE,
+};
+use hyper::http::request::Parts;
+use hyper::upgrade::OnUpgrade;
+use hyper::{Method, Request, Response, StatusCode, Uri, Version};
+use hyper_util::rt::TokioIo;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio::sync::{Semaphore, watch};
+
+use crate::body::Upload;
+use crate::forward::Pool;
+use crate::headers::{self, Client};
+use crate::log::{Entry, Log};
+use crate::routes::Routes;
+use crate::settings::{Protocol, Settings};
+use crate::upstream::{Address, Dialer, Endpoint, Endpoints};
+use crate::{clock, target};
+use answer::{Download, Source, own};
+
+const CHALLENGES: &str = "/.well-known/acme-challenge/";
+const BAD: StatusCode = StatusCode::BAD_REQUEST;
+
+/// Finds the answer to a token of ACME.
+pub type Challenges =
+    Box<dyn Fn(&str) -> Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>> + Send + Sync>;
+
+#[derive(Default)]
+struct Table {
+    routes: Arc<Routes>,
+    /// One for each of their backends.
+    pools: Vec<Pool>,
+    endpoints: HashMap<(Address, Protocol), Arc<Endpoint>>,
+}
+
+pub struct Proxy {
+    table: watch::Sender<Arc<Table>>,
+    dialer: Dialer,
+    challenges: Challenges,
+    log: Arc<Log>,
+    pub(crate) places: Arc<Semaphore>,
+}
+
+impl Proxy {
+    /// One without routes, for at most so many clients at once.
+    pub fn new(dialer: Dialer, challenges: Challenges, clients: usize) -> Proxy {
+        Proxy {
+            table: Default::default(),
+            dialer,
+            challenges,
+            log: Arc::default(),
+            places: Arc::new(Semaphore::new(clients)),
+        }
+    }
+
+    /// Follows these routes from now on, with the endpoints of each of their backends.
+    pub fn set(&self, routes: Arc<Routes>, backends: Vec<Endpoints>) {
+        let (old, mut new) = (self.table(), Table { routes, ..Table::default() });
+        for (at, Endpoints { protocol, ready, lost }) in backends.into_iter().enumerate() {
+            let lost = lost.into_iter().filter_map(|address| old.endpoints.get(&(address, protocol)));
+            lost.for_each(|endpoint| endpoint.is_lost.store(true, Relaxed));
+            let endpoints = ready.into_iter().map(|address| {
+                let kept = |key: &(Address, Protocol)| {
+                    old.endpoints.get(key).filter(|old| !old.is_lost.load(Relaxed)).cloned()
+                };
+                let entry = new.endpoints.entry((address, protocol));
+                entry
+                    .or_insert_with_key(|key| {
+                        kept(key).unwrap_or_else(|| Arc::new(Endpoint::new(key.0.clone(), protocol)))
+                    })
+                    .clone()
+            });
+            let turn = old.pools.get(at).map_or(0, |pool| pool.turn.load(Relaxed)).into();
+            new.pools.push(Pool { endpoints: endpoints.collect(), turn });
+        }
+        self.table.send_replace(Arc::new(new));
+    }
+
+    /// The access log's lines since the last call, once there are any.
+    pub async fn logged(&self) -> Vec<u8> {
+        self.log.take().await
+    }
+
+    /// Lets go of idle connections to backends.
+    pub fn sweep(&self) {
+        self.table().endpoints.values().for_each(|endpoint| endpoint.sweep());
+    }
+
+    fn table(&self) -> Arc<Table> {
+        self.table.borrow().clone()
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        client: &Arc<Client>,
+    ) -> Response<Download> {
+        let (head, body) = request.into_parts();
+        let (authority, version, is_head) =
+            (target::authority(&head), head.version, head.method == Method::HEAD);
+        let mut entry = Entry::begin(self.log.clone(), client.shown.clone(), &head, authority.clone());
+        let mut response =
+            self.route(head, body, authority, client, &mut entry).await.unwrap_or_else(|status| {
+                let closes = status == BAD && version != Version::HTTP_2;
+                own(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
+            });
+        if let (true, Source::Own(text)) = (is_head, response.body_mut()) {
+            text.clear();
+        }
+        entry.status = response.status().as_u16();
+        response.map(|source| Download { source, entry })
+    }
+
+    async fn route(
+        &self,
+        mut head: Parts,
+        body: Incoming,
+        authority: Option<HeaderValue>,
+        client: &Arc<Client>,
+        entry: &mut Entry,
+    ) -> Result<Response<Source>, StatusCode> {
+        let is_sound = !client.signs.is_broken.load(Relaxed) && head.method != Method::CONNECT;
+        let authority = authority.filter(|_| is_sound).ok_or(BAD)?;
+        let (host, path) = (target::host(&authority), target::canonical(head.uri.path()).ok_or(BAD)?);
+        if let Some(token) = path.strip_prefix(CHALLENGES)
+            && let Some(proof) = (self.challenges)(token).await
+        {
+            return Ok(Response::new(Source::Own(proof.into())));
+        }
+        let table = self.table();
+        let route = table.routes.find(&host, &path).ok_or(StatusCode::NOT_FOUND)?;
+        entry.owner = Some(route.owner.clone());
+        let (settings, backend) = route.leads.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        if !settings.admits(client.address) {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        let wants_tls =
+            !client.has_tls && settings.redirects.unwrap_or_else(|| table.routes.certificates.lists(&host));
+        if let Some((status, place)) = redirection(settings, wants_tls.then_some(&*host), &head.uri) {
+            return Ok(own(status, Some((LOCATION, place))));
+        }
+        if let Some(users) = &settings.users
+            && users.admit(head.headers.remove(AUTHORIZATION).as_ref()).await.is_none()
+        {
+            return Ok(own(StatusCode::UNAUTHORIZED, Some((WWW_AUTHENTICATE, users.challenge.clone()))));
+        }
+        if body.size_hint().lower() > settings.body_bytes {
+            return Err(StatusCode::PAYLOAD_TOO_LARGE);
+        }
+        if let Some(template) = &settings.rewrite {
+            head.uri = route.rewritten(template, &head.uri).ok_or(BAD)?;
+        }
+        headers::for_backend(&mut head, authority, client, settings);
+        let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
+        let pool = table
+            .pools
+            .get(*backend)
+            .filter(|pool| !pool.endpoints.is_empty())
+            .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        let request =
+            spoken(head, Upload::new(body, settings.body_bytes), pool.endpoints[0].protocol).ok_or(BAD)?;
+        let (mut response, _lease) = pool.ask(request, settings, &self.dialer, entry).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            client.signs.is_upgraded.store(upgrade.is_some(), Relaxed);
+            clock::spawn(tunnel(
+                upgrade.ok_or(StatusCode::BAD_GATEWAY)?,
+                hyper::upgrade::on(&mut response),
+                client.clone(),
+            ));
+        } else {
+            let is_chunked = response.headers().contains_key(TRANSFER_ENCODING);
+            headers::end_to_end(response.headers_mut(), |name| is_chunked && name == "content-length");
+        }
+        *response.version_mut() = Version::HTTP_11;
+        Ok(response.map(|body| Source::Backend { body, _lease, silence: settings.silence, timer: None }))
+    }
+}
+
+/// `secure` is the host, if it is to be asked by HTTPS.
+fn redirection(settings: &Settings, secure: Option<&str>, uri: &Uri) -> Option<(StatusCode, HeaderValue)> {
+    match (secure, &settings.moved) {
+        (Some(host), _) => Some((
+            StatusCode::PERMANENT_REDIRECT,
+            format!("https://{host}{}", uri.path_and_query()?).parse().ok()?,
+        )),
+        (_, Some(place)) => Some((StatusCode::MOVED_PERMANENTLY, place.clone())),
+        _ => Some((
+            StatusCode::FOUND,
+            settings.app_root.clone().filter(|root| uri.path() == "/" && root != "/")?,
+        )),
+    }
+}
+
+/// The request in the backend's version of HTTP.
+fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<Upload>> {
+    let mut uri = Uri::builder().path_and_query(head.uri.path_and_query()?.clone());
+    if protocol.http2 {
+        uri = uri
+            .scheme(if protocol.tls { "https" } else { "http" })
+            .authority(head.headers.remove(HOST)?.as_bytes());
+    } else if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
+        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    (head.uri, head.version) = (uri.build().ok()?, Version::HTTP_11);
+    Some(Request::from_parts(head, body))
+}
+
+/// The client keeps its place meanwhile.
+async fn tunnel(near: OnUpgrade, far: OnUpgrade, _client: Arc<Client>) {
+    if let (Ok(near), Ok(far)) = (near.await, far.await) {
+        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(near), &mut TokioIo::new(far)).await;
+    }
+}
+
+impl ResolvesServerCert for Proxy {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.table().routes.certificates.shown_for(hello.server_name().unwrap_or(""))
+    }
+}
+
+impl std::fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Proxy")
+    }
+}

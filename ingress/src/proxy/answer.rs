@@ -1,0 +1,94 @@
+//! An answer on its way to the client: a backend's, streamed, or a line of our own.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use hyper::{Response, StatusCode};
+use tokio::time::Sleep;
+
+use crate::log::Entry;
+use crate::upstream::Lease;
+
+pub enum Source {
+    Own(Bytes),
+    Backend {
+        body: Incoming,
+        _lease: Lease,
+        silence: Option<Duration>,
+        /// Runs while the backend is waited for.
+        timer: Option<Pin<Box<Sleep>>>,
+    },
+}
+
+pub struct Download {
+    pub source: Source,
+    pub entry: Box<Entry>,
+}
+
+pub fn own(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
+    let why = match status.as_u16() {
+        404 => ": no Ingress has this host and path",
+        502 => ": the service refused the connection, or broke it off",
+        503 => ": the service has no ready endpoint, or the Ingress has a fault",
+        _ => "",
+    };
+    let mut response = Response::new(Source::Own(format!("{status}{why}\n").into()));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .extend(header.into_iter().chain([(CONTENT_TYPE, HeaderValue::from_static("text/plain"))]));
+    response
+}
+
+impl Body for Download {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let frame = match &mut self.source {
+            Source::Own(text) => Some(std::mem::take(text)).filter(|text| !text.is_empty()).map(Frame::data),
+            Source::Backend { body, silence, timer, .. } => {
+                match (Pin::new(body).poll_frame(cx)?, *silence) {
+                    (Poll::Ready(frame), _) => {
+                        *timer = None;
+                        frame
+                    }
+                    (Poll::Pending, None) => return Poll::Pending,
+                    (Poll::Pending, Some(limit)) => {
+                        ready!(
+                            timer
+                                .get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)))
+                                .as_mut()
+                                .poll(cx)
+                        );
+                        return Poll::Ready(Some(Err("the backend is silent".into())));
+                    }
+                }
+            }
+        };
+        self.entry.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.source {
+            Source::Own(text) => text.is_empty(),
+            Source::Backend { body, .. } => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.source {
+            Source::Own(text) => SizeHint::with_exact(text.len() as u64),
+            Source::Backend { body, .. } => body.size_hint(),
+        }
+    }
+}

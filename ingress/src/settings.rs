@@ -1,0 +1,169 @@
+//! What the annotations of an Ingress mean for its requests.
+//!
+//! Decides that an Ingress with one that cannot be read, or with a guard that we do not have, serves nobody rather than everybody.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use api::Object;
+use api::ingress::{NGINX, missing_guard};
+use api::prefix::Ipv4Net;
+use hyper::header::HeaderValue;
+
+use crate::passwords::Users;
+
+/// As nginx' controller has them.
+const CONNECT: Duration = Duration::from_secs(5);
+const ANSWER: Duration = Duration::from_secs(60);
+
+/// Finds a Secret by namespace and name, or says why not.
+pub type Secrets<'a> = dyn FnMut(&str, &str) -> Result<Object, String> + 'a;
+
+/// What a backend speaks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Protocol {
+    pub tls: bool,
+    pub http2: bool,
+}
+
+impl Protocol {
+    /// By the annotation's word, or a service's `appProtocol`.
+    pub fn named(name: &str) -> Option<Protocol> {
+        let (tls, http2) = match name.to_ascii_lowercase().trim_start_matches("kubernetes.io/") {
+            "http" | "ws" => (false, false),
+            "https" | "wss" => (true, false),
+            "grpc" | "h2c" => (false, true),
+            "grpcs" => (true, true),
+            _ => return None,
+        };
+        Some(Protocol { tls, http2 })
+    }
+}
+
+pub struct Settings {
+    pub rewrite: Option<String>,
+    pub protocol: Option<Protocol>,
+    /// Whether plain requests are sent to HTTPS; none: where their host is listed under `tls`.
+    pub redirects: Option<bool>,
+    pub app_root: Option<HeaderValue>,
+    pub moved: Option<HeaderValue>,
+    pub host: Option<HeaderValue>,
+    pub prefix: Option<HeaderValue>,
+    pub body_bytes: u64,
+    pub connect: Duration,
+    /// How long a backend may neither take a piece of the request nor begin its answer.
+    pub answer: Duration,
+    /// How long it may be silent within its answer.
+    pub silence: Option<Duration>,
+    allowed: Option<Vec<Ipv4Net>>,
+    denied: Vec<Ipv4Net>,
+    pub users: Option<Users>,
+}
+
+impl Settings {
+    pub fn of(ingress: &Object, secrets: &mut Secrets<'_>) -> Result<Settings, String> {
+        if let Some(name) = missing_guard(ingress) {
+            return Err(format!("{name} is not supported, and may be what keeps strangers out: remove it"));
+        }
+        let said = Said(ingress);
+        let (read, send) = (said.seconds("proxy-read-timeout")?, said.seconds("proxy-send-timeout")?);
+        let forced = said.flag("force-ssl-redirect")?.filter(|on| *on);
+        let path = |text: &str| {
+            (text.starts_with(['/', '$']) && text.bytes().all(|byte| byte.is_ascii_graphic()))
+                .then(|| text.into())
+        };
+        Ok(Settings {
+            rewrite: said.read("rewrite-target", "a path such as /$2", path)?,
+            protocol: said.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
+            redirects: forced.or(said.flag("ssl-redirect")?.filter(|on| !on)),
+            app_root: said.header("app-root")?,
+            moved: said.header("permanent-redirect")?,
+            host: said.header("upstream-vhost")?,
+            prefix: said.header("x-forwarded-prefix")?,
+            body_bytes: said
+                .read("proxy-body-size", "a size such as 8m", size)?
+                .filter(|size| *size > 0)
+                .unwrap_or(u64::MAX),
+            connect: said.seconds("proxy-connect-timeout")?.unwrap_or(CONNECT),
+            answer: read.unwrap_or(ANSWER).max(send.unwrap_or_default()),
+            silence: read,
+            allowed: said.ranges("allowlist-source-range")?.or(said.ranges("whitelist-source-range")?),
+            denied: said.ranges("denylist-source-range")?.unwrap_or_default(),
+            users: said.users(secrets)?,
+        })
+    }
+
+    pub fn admits(&self, client: IpAddr) -> bool {
+        let has = |ranges: &Vec<Ipv4Net>| matches!(client, IpAddr::V4(client) if ranges.iter().any(|range| range.contains(client)));
+        self.allowed.as_ref().is_none_or(has) && !has(&self.denied)
+    }
+}
+
+/// Whether the paths of an Ingress are regular expressions.
+pub fn has_patterns(ingress: &Object) -> bool {
+    Said(ingress).flag("use-regex") == Ok(Some(true)) || Said(ingress).text("rewrite-target").is_some()
+}
+
+struct Said<'a>(&'a Object);
+
+impl Said<'_> {
+    fn text(&self, name: &str) -> Option<&str> {
+        self.0.annotation(&format!("{NGINX}{name}")).map(str::trim).filter(|text| !text.is_empty())
+    }
+
+    fn read<T>(
+        &self,
+        name: &str,
+        form: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let read = |text| parse(text).ok_or_else(|| format!("{NGINX}{name} is {text:?}: write {form}"));
+        self.text(name).map(read).transpose()
+    }
+
+    fn flag(&self, name: &str) -> Result<Option<bool>, String> {
+        self.read(name, "\"true\" or \"false\"", |text| text.to_ascii_lowercase().parse().ok())
+    }
+
+    fn header(&self, name: &str) -> Result<Option<HeaderValue>, String> {
+        self.read(name, "one line without variables", |text| {
+            text.parse().ok().filter(|_| !text.contains('$'))
+        })
+    }
+
+    fn seconds(&self, name: &str) -> Result<Option<Duration>, String> {
+        let seconds =
+            self.read(name, "a number of seconds", |text| text.trim_end_matches('s').parse::<u32>().ok())?;
+        Ok(seconds.filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds.into())))
+    }
+
+    /// Those of IPv6 have no client here.
+    fn ranges(&self, name: &str) -> Result<Option<Vec<Ipv4Net>>, String> {
+        self.read(name, "ranges such as 192.0.2.0/24,198.51.100.7", |text| {
+            let ranges =
+                text.split(',').map(str::trim).filter(|range| !range.is_empty() && !range.contains(':'));
+            ranges.map(|range| range.parse().ok().or_else(|| range.parse().ok().map(Ipv4Net::host))).collect()
+        })
+    }
+
+    fn users(&self, secrets: &mut Secrets<'_>) -> Result<Option<Users>, String> {
+        let kind = self.read("auth-type", "basic", |text| (text == "basic").then_some(()))?;
+        let name = match (kind, self.text("auth-secret")) {
+            (None, None) => return Ok(None),
+            (_, None) => return Err(format!("{NGINX}auth-secret is missing: name a Secret with the users")),
+            (_, Some(name)) => name.trim_start_matches(&format!("{}/", self.0.namespace())),
+        };
+        let secret = secrets(self.0.namespace(), name)?;
+        let is_map = self.text("auth-secret-type") == Some("auth-map");
+        let users = Users::of(&secret, is_map, self.text("auth-realm").unwrap_or(""));
+        users.map(Some).map_err(|why| format!("Secret {name}: {why}"))
+    }
+}
+
+fn size(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let power = ["", "k", "m", "g"]
+        .iter()
+        .position(|known| *known == unit.to_ascii_lowercase().trim_end_matches(['b', 'i']))?;
+    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
+}

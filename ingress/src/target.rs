@@ -1,0 +1,62 @@
+//! Which host and path a request means.
+//!
+//! Decides that what a backend could read as another place than we do is refused, or matched as that place.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use hyper::Version;
+use hyper::header::{HOST, HeaderValue};
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
+
+/// The host with its port, as the client wrote it. None: it names two, or none where it must.
+pub fn authority(head: &Parts) -> Option<HeaderValue> {
+    let mut headers = head.headers.get_all(HOST).iter();
+    let said = match (head.uri.authority(), headers.next(), headers.next()) {
+        (None, Some(host), None) => host.clone(),
+        (Some(named), host, None)
+            if host.is_none_or(|host| host.as_bytes().eq_ignore_ascii_case(named.as_str().as_bytes())) =>
+        {
+            named.as_str().parse().ok()?
+        }
+        (None, None, _) if head.version == Version::HTTP_10 => HeaderValue::from_static(""),
+        _ => return None,
+    };
+    said.as_bytes()
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(byte))
+        .then_some(said)
+}
+
+/// Without port and final dot, in lower case.
+pub fn host(authority: &HeaderValue) -> Cow<'_, str> {
+    let name = authority.to_str().unwrap_or("").split(':').next().unwrap_or("").trim_end_matches('.');
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        name.to_ascii_lowercase().into()
+    } else {
+        name.into()
+    }
+}
+
+/// What is there for a host: under its name, under its wildcard without the star, and under no name.
+pub fn by_host<'a, T>(all: &'a HashMap<String, T>, host: &str) -> impl Iterator<Item = &'a T> {
+    let own = Some(host).filter(|host| !host.is_empty());
+    [own, host.find('.').map(|dot| &host[dot..]), Some("")].into_iter().filter_map(|name| all.get(name?))
+}
+
+/// A path as routes are matched with it: decoded, without empty segments and `;parameters`. None: it has `.` or `..`, or is no path.
+pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
+    path.strip_prefix('/')?;
+    let is_odd = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\'] | [b'/', b'/' | b'.']);
+    if !path.as_bytes().windows(2).any(is_odd) {
+        return Some(path.into());
+    }
+    let mut made = String::new();
+    for segment in percent_decode_str(path).decode_utf8_lossy().split(['/', '\\']) {
+        let name =
+            segment.split(';').next().filter(|name| !matches!(*name, "." | "..") && !name.contains('\0'))?;
+        made.extend([if made.ends_with('/') { "" } else { "/" }, name]);
+    }
+    Some(made.into())
+}

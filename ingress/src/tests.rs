@@ -1,0 +1,372 @@
+//! The proxy between real clients and backends, on loopback.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use api::Object;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Channel, Either, Full};
+use hyper::body::Incoming;
+use hyper::{HeaderMap, Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use crate::framing::Framing;
+use crate::{Address, Dialer, Endpoints, Proxy, Routes, clock, target};
+
+/// Each with the password "open sesame".
+const USERS: &str = "apr:$apr1$a15AE3Kv$R37CeQ4QoQG.9JGXxsH9H.\r\nbcrypt:$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy\nsha:{SHA}W8r/fyL/UzygmbNAjq2HbA67qac=\n";
+
+/// Rules are `HOST TYPE PATH`; each leads to a service that is named like the rule.
+fn ingress(annotations: &[(&str, &str)], rules: &[&str]) -> Object {
+    let rules = rules.iter().map(|rule| {
+        let [host, kind, path] = rule.split(' ').collect::<Vec<_>>()[..] else { panic!("{rule}") };
+        json!({"host": host, "http": {"paths": [{"path": path, "pathType": kind, "backend": {"service": {"name": rule, "port": {"number": 80}}}}]}})
+    });
+    let annotations: Value =
+        annotations.iter().map(|(name, text)| (format!("{}{name}", api::ingress::NGINX), *text)).collect();
+    Object(
+        json!({"metadata": {"name": "web", "namespace": "shop", "annotations": annotations}, "spec": {"rules": rules.collect::<Value>()}}),
+    )
+}
+
+fn add(routes: &mut Routes, ingress: &Object) -> String {
+    routes.add(ingress, &mut |_, _| Ok(Object(json!({"data": {"auth": STANDARD.encode(USERS)}})))).concat()
+}
+
+#[test]
+fn the_nearest_host_and_then_the_longest_path_is_taken() {
+    let rules = [
+        "a.test Prefix /",
+        "a.test Prefix /x/",
+        "a.test Exact /x",
+        "*.test ImplementationSpecific /y",
+        " Prefix /z",
+    ];
+    let mut routes = Routes::default();
+    assert_eq!(add(&mut routes, &ingress(&[], &rules)), "");
+    assert!(
+        add(&mut routes, &ingress(&[], &["a.test Prefix /x"]))
+            .contains("already belongs to Ingress shop/web")
+    );
+    let find = |routes: &Routes, url: &str| {
+        let (host, path) = url.split_at(url.find('/')?);
+        Some(routes.find(host, &target::canonical(path)?)?.leads.as_ref()?.1)
+    };
+    for (rule, urls) in [
+        (Some(0), "a.test/ a.test/xy a.test/X a.test/z a.test/.well-known"),
+        (Some(1), "a.test/x/ a.test/x/y a.test//x//y a.test/%78%2fy a.test/x;a=b/y"),
+        (Some(2), "a.test/x"),
+        (Some(3), "b.test/yes"),
+        (Some(4), "b.test/z other/z/z"),
+        (
+            None,
+            "test/y c.b.test/y a.test/y/../x a.test/%2e%2e/x a.test/..;/x a.test/./x a.test/y%5c..%5cx a.test/%00",
+        ),
+    ] {
+        urls.split(' ').for_each(|url| assert_eq!(find(&routes, url), rule, "{url}"));
+    }
+    add(&mut routes, &Object(json!({"spec": {"defaultBackend": {"service": {"name": "rest"}}}})));
+    assert_eq!(routes.backends[find(&routes, "test/y").unwrap()].service, "rest");
+}
+
+#[test]
+fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
+    for (name, text, path, told) in [
+        ("whitelist-source-range", "10.0.0/8", "/x", "write ranges"),
+        ("auth-url", "https://login.test", "/x", "auth-url is not supported"),
+        ("auth-type", "digest", "/x", "write basic"),
+        ("rewrite-target", "/a\r\nEvil: 1", "/x", "write a path"),
+        ("use-regex", "true", "/x(?!y)", "look-around"),
+        ("use-regex", "true", "/x((a{999}){999}){999}", "size limit"),
+    ] {
+        let mut routes = Routes::default();
+        add(&mut routes, &ingress(&[], &[" Prefix /"]));
+        let said = add(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
+        assert!(said.contains(told) && routes.find("", "/x").unwrap().leads.is_none(), "{said}");
+    }
+}
+
+/// Streams back what comes at `/echo` or after an upgrade, never answers `/silent`, and tells every other request.
+async fn backend() -> Address {
+    async fn answer(
+        mut request: Request<Incoming>,
+    ) -> hyper::Result<Response<Either<Incoming, Full<Bytes>>>> {
+        if let Some(to) = request.headers().get("upgrade").cloned() {
+            let upgraded = hyper::upgrade::on(&mut request);
+            clock::spawn(async {
+                let (mut from, mut to) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
+                tokio::io::copy(&mut from, &mut to).await
+            });
+            return Ok(Response::builder()
+                .status(101)
+                .header("upgrade", to)
+                .body(Either::Right(Full::default()))
+                .unwrap());
+        }
+        let (head, body) = request.into_parts();
+        Ok(Response::new(match head.uri.path() {
+            "/echo" => Either::Left(body),
+            "/silent" => std::future::pending().await,
+            _ => Either::Right(
+                format!("<{}> {:?} {:?}", head.uri, body.collect().await?.to_bytes(), head.headers).into(),
+            ),
+        }))
+    }
+    let (listener, address) = listening().await;
+    clock::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+            clock::spawn(
+                server
+                    .serve_connection_with_upgrades(TokioIo::new(stream), hyper::service::service_fn(answer))
+                    .into_owned(),
+            );
+        }
+    });
+    address
+}
+
+async fn listening() -> (TcpListener, Address) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = ("127.0.0.1".into(), listener.local_addr().unwrap().port());
+    (listener, address)
+}
+
+struct Front {
+    proxy: Arc<Proxy>,
+    routes: Arc<Routes>,
+    address: SocketAddr,
+}
+
+impl Front {
+    async fn of(annotations: &[(&str, &str)], path: &str) -> Front {
+        let tls = rustls::ClientConfig::builder()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let proxy = Arc::new(Proxy::new(Dialer::new(&tls, 16), Box::new(|_| Box::pin(async { None })), 16));
+        let mut routes = Routes::default();
+        assert_eq!(add(&mut routes, &ingress(annotations, &[&format!(" Prefix {path}")])), "");
+        let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let front =
+            Front { proxy: proxy.clone(), routes: routes.into(), address: listener.local_addr().unwrap() };
+        clock::spawn(crate::serve(proxy, listener, false));
+        front.lead(vec![backend().await], Vec::new());
+        front
+    }
+
+    fn lead(&self, ready: Vec<Address>, lost: Vec<Address>) {
+        let protocol = self.routes.backends[0].protocol.unwrap_or_default();
+        self.proxy.set(self.routes.clone(), vec![Endpoints { protocol, ready, lost }]);
+    }
+
+    /// `|` ends a line.
+    async fn send(&self, text: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(self.address).await.unwrap();
+        stream.write_all(text.replace('|', "\r\n").as_bytes()).await.unwrap();
+        stream
+    }
+
+    /// All that comes until the proxy closes.
+    async fn raw(&self, text: &str) -> String {
+        let mut answer = String::new();
+        self.send(text).await.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    async fn expect(&self, line: &str, rest: &str, part: &str) -> String {
+        let answer = self.raw(&format!("{line} HTTP/1.1|Host: a.test|Connection: close|{rest}")).await;
+        assert!(answer.contains(part), "{line} {rest:.200}: {answer}");
+        answer
+    }
+}
+
+#[tokio::test]
+async fn what_is_malformed_or_ambiguous_is_answered_400_and_closed() {
+    let front = Front::of(&[], "/").await;
+    let bodies = [
+        "Content-Length: 1|Content-Length: 1||x",
+        "Content-Length: 1|Content-Length: 2||xx",
+        "Content-Length: 1, 1||x",
+        "Content-Length: +1||x",
+        "Content-Length: 5|Transfer-Encoding: chunked||0||",
+        "Transfer-Encoding: chunked|Content-Length: 5||0||",
+        "Transfer-Encoding: chunked|Transfer-Encoding: chunked||0||",
+        "Transfer-Encoding: gzip, chunked||0||",
+        "Transfer-Encoding : chunked||0||",
+        "Transfer-Encoding: chunked||z|x|0||",
+        "Transfer-Encoding: chunked||1|xx|0||",
+        "Transfer-Encoding: chunked||1;a\nx|0||",
+        "Transfer-Encoding: chunked||1|x|0|\n",
+        "Transfer-Encoding: chunked||10000000000000001|x|0||",
+        "A: 1\nB: 2||",
+        "A: 1\rB: 2||",
+        "A: 1| folded||",
+        "\n",
+        "Host: b.test||",
+    ];
+    let heads = [
+        "GET / HTTP/1.1\nHost: a||",
+        "GET / HTTP/1.1||",
+        "GET http://b/ HTTP/1.1|Host: a||",
+        "GET /a/../b HTTP/1.1|Host: a||",
+    ];
+    for request in bodies
+        .map(|rest| format!("POST / HTTP/1.1|Host: a|{rest}"))
+        .into_iter()
+        .chain(heads.map(String::from))
+    {
+        let answer = front.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
+        assert!(answer.starts_with("HTTP/1.1 400") && !answer.contains("smuggled"), "{request:?}: {answer}");
+    }
+    let mut late =
+        front.send("POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|Expect: 100-continue||").await;
+    let mut answer = String::new();
+    late.read_u8().await.unwrap();
+    late.write_all(b"1;a\nx").await.unwrap();
+    late.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.contains("HTTP/1.1 400"), "{answer}");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #[test]
+    fn bodies_may_hold_anything_and_come_in_any_pieces(body in "[\r\n0a:;]{1,40}", piece in 1..50usize) {
+        let size = body.len();
+        let text = format!("PUT / HTTP/1.1|content-length: {size}||{body}|PUT / HTTP/1.1|Transfer-Encoding: Chunked||{size:x};a|{body}|0|A: 1||GET\n");
+        let (text, mut framing) = (text.replace('|', "\r\n"), Framing::default());
+        prop_assert_eq!(text.as_bytes().chunks(piece).map(|piece| framing.take(piece)).sum::<usize>(), text.len() - 1);
+    }
+}
+
+#[tokio::test]
+async fn a_backend_and_the_log_are_told_who_asks() {
+    let front = Front::of(&[], "/").await;
+    let lies = "X-Forwarded-For: 192.0.2.1|X_Real_IP: lie|Connection: x-forwarded-for, own|Own: lie|Upgrade: h2c|User-Agent: \"a\"||";
+    let told = front.expect("GET /a%2Fb?c", lies, r#""x-forwarded-for": "127.0.0.1""#).await;
+    assert!(
+        told.contains("</a%2Fb?c>") && told.contains(r#""host": "a.test""#) && !told.contains("lie"),
+        "{told}"
+    );
+    let line = String::from_utf8(front.proxy.logged().await).unwrap();
+    assert!(
+        line.contains(r#"] "GET /a%2Fb?c HTTP/1.1" 200 "#) && line.contains(r#""\"a\"" "a.test""#),
+        "{line}"
+    );
+}
+
+#[tokio::test]
+async fn annotations_mean_what_they_mean_to_nginx() {
+    let front =
+        Front::of(&[("rewrite-target", "/v1/$2"), ("proxy-body-size", "1k")], "/api(/|$|-)(.*)").await;
+    front.expect("GET /API/a%2Fb?c=$1", "|", "</v1/a%2Fb?c=$1>").await;
+    front.expect("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
+    front.expect("GET /api-../secret", "|", "400 Bad").await;
+    front.expect("GET /apis", "|", "404 Not").await;
+    for (size, status) in [(1024, "200 OK"), (1025, "413 "), (8 << 20, "413 ")] {
+        let body = "x".repeat(size);
+        front.expect("PUT /api", &format!("Content-Length: {size}||{body}"), status).await;
+        front.expect("PUT /api", &format!("Transfer-Encoding: chunked||{size:x}|{body}|0||"), status).await;
+    }
+    for (name, text, line, part) in [
+        ("whitelist-source-range", "192.0.2.0/24, ::1/128", "GET /", "403 "),
+        ("whitelist-source-range", "192.0.2.0/24, 127.0.0.1", "GET /", "200 OK"),
+        ("denylist-source-range", "127.0.0.0/8", "GET /", "403 "),
+        ("force-ssl-redirect", "true", "GET /a?b", "Location: https://a.test/a?b"),
+        ("app-root", "/app", "GET /", "Location: /app"),
+        ("upstream-vhost", "inner", "GET /", r#""host": "inner""#),
+        ("proxy-read-timeout", "1", "GET /silent", "504 "),
+    ] {
+        Front::of(&[(name, text)], "/").await.expect(line, "|", part).await;
+    }
+    let front =
+        Front::of(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "a \"b\"")], "/").await;
+    front.expect("GET /", "|", r#"Basic realm="a \"b\"""#).await;
+    for name in ["apr", "bcrypt", "sha"] {
+        for (password, status) in
+            [("", "401 "), ("open sesame", "200 OK"), ("open", "401 "), ("open sesame", "200 OK")]
+        {
+            front
+                .expect(
+                    "GET /",
+                    &format!("Authorization: Basic {}||", STANDARD.encode(format!("{name}:{password}"))),
+                    status,
+                )
+                .await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
+    let (closed, good) = (TcpSocket::new_v4().unwrap(), backend().await);
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let refusing = ("127.0.0.1".to_string(), closed.local_addr().unwrap().port());
+    let behind = async |first: &Address| {
+        let front = Front::of(&[], "/").await;
+        front.lead(vec![first.clone(), good.clone()], Vec::new());
+        front
+    };
+    behind(&refusing).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
+    let (listener, failing) = listening().await;
+    let heard = async || {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.read_u8().await.unwrap();
+        stream
+    };
+    for (line, status) in [("GET /", "200 OK"), ("POST /", "502 ")] {
+        let front = behind(&failing).await;
+        tokio::join!(front.expect(line, "|", status), async { drop(heard().await) });
+    }
+    let front = behind(&failing).await;
+    let _ = tokio::join!(front.expect("GET /", "|", "200 OK"), async {
+        let silent = heard().await;
+        front.lead(vec![good.clone()], vec![failing.clone()]);
+        silent
+    });
+}
+
+#[tokio::test]
+async fn an_upgraded_connection_carries_any_bytes_through_a_change_of_routes() {
+    let front = Front::of(&[], "/").await;
+    let (mut stream, mut head) =
+        (front.send("GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: websocket||").await, Vec::new());
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    assert!(head.starts_with(b"HTTP/1.1 101"));
+    front.lead(Vec::new(), Vec::new());
+    front.expect("GET /", "|", "503 ").await;
+    stream.write_u32(0x810a_0aff).await.unwrap();
+    assert_eq!(stream.read_u32().await.unwrap(), 0x810a_0aff);
+}
+
+#[tokio::test]
+async fn bodies_stream_both_ways_at_once_and_grpc_has_its_trailers() {
+    for protocol in ["GRPC", "HTTP"] {
+        let front = Front::of(&[("backend-protocol", protocol)], "/").await;
+        let (mut client, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(front.send("").await))
+                .await
+                .unwrap();
+        clock::spawn(connection);
+        let (mut sender, body) = Channel::<Bytes, Infallible>::new(1);
+        let request = Request::post("http://a.test/echo").header("te", "trailers").body(body).unwrap();
+        let mut answer = client.send_request(request).await.unwrap().into_body();
+        for word in ["one", "two"] {
+            sender.send_data(word.into()).await.unwrap();
+            assert_eq!(answer.frame().await.unwrap().unwrap().into_data().unwrap(), word);
+        }
+        if protocol == "GRPC" {
+            let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())]);
+            sender.send_trailers(trailers.clone()).await.unwrap();
+            assert_eq!(answer.collect().await.unwrap().trailers(), Some(&trailers));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The chains of network policies. Pods that are allowed the same share a chain, which is named after its rules.
+//!
+//! Decides that every packet of the side that began a connection is judged, not only the first: a stricter policy ends what is open.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use api::ingress::PROXY_TTL;
+
+use super::{listed, plain};
+use crate::desired::{Allowed, Desired, Direction, Filter};
+use crate::net::fnv64;
+use crate::table::Chain;
+
+/// None without filters; else the last is `policies`.
+pub fn chains(desired: &Desired) -> Vec<Chain> {
+    let mut chains = BTreeMap::new();
+    let mut entry = vec!["ct direction reply return".to_string(), "ct state related return".into()];
+    for (direction, side) in [(Direction::Egress, "saddr"), (Direction::Ingress, "daddr")] {
+        let mut arms = BTreeMap::new();
+        for filter in desired.filters.iter().filter(|filter| filter.direction == direction) {
+            let rules = rules(desired, filter);
+            let name = format!("allow_{:016x}", fnv64(&[rules.concat().as_bytes()]));
+            arms.insert(filter.pod, format!("{} : jump {name}", filter.pod));
+            chains.insert(name.clone(), plain(&name, rules));
+        }
+        entry.extend((!arms.is_empty()).then(|| format!("ip {side} vmap {}", listed(arms.values()))));
+    }
+    let entry = (!chains.is_empty()).then(|| plain("policies", entry));
+    chains.into_values().chain(entry).collect()
+}
+
+/// The rule that has these packets judged.
+pub fn jump(desired: &Desired, which: &str) -> Option<String> {
+    (!desired.filters.is_empty()).then(|| format!("{which}jump policies"))
+}
+
+fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
+    let is_egress = filter.direction == Direction::Egress;
+    let mut rules = Vec::new();
+    for Allowed { peers, proxies, ports } in &filter.allowed {
+        let mut whom = Vec::from_iter(
+            (!peers.is_empty())
+                .then(|| format!("ip {} {}", if is_egress { "daddr" } else { "saddr" }, merged(peers))),
+        );
+        // Whoever stands in for this node's name server counts as that.
+        if let Some(dns) =
+            desired.dns.filter(|dns| is_egress && peers.iter().any(|range| range.contains(&dns.local)))
+        {
+            whom.push(format!("ct original ip daddr {} th dport 53", listed([dns.local, dns.fallback])));
+        }
+        match (proxies, is_egress) {
+            (true, false) => whom.extend([
+                format!("ip ttl {PROXY_TTL}"),
+                format!(r#"iifname "skx*" ip ttl {}"#, PROXY_TTL - 1),
+            ]),
+            (true, true) => whom.extend(
+                ["peers", "node_addresses"].map(|set| format!("ip daddr @{set} th dport {{ 80, 443 }}")),
+            ),
+            _ => {}
+        }
+        let what = ports
+            .as_ref()
+            .map(|(protocol, ports)| format!("meta l4proto {protocol} th dport {} ", span(ports)))
+            .unwrap_or_default();
+        rules.extend(whom.iter().map(|whom| format!("{what}{whom} return")));
+    }
+    rules.push("counter drop".into());
+    rules
+}
+
+fn span<T: PartialEq + std::fmt::Display>(range: &RangeInclusive<T>) -> String {
+    if range.start() == range.end() {
+        range.start().to_string()
+    } else {
+        format!("{}-{}", range.start(), range.end())
+    }
+}
+
+/// A set takes no ranges that overlap.
+fn merged(ranges: &[RangeInclusive<Ipv4Addr>]) -> String {
+    let mut ranges = ranges.to_vec();
+    ranges.sort_by_key(|range| *range.start());
+    ranges.dedup_by(|next, last| {
+        let touches = next.start().to_bits() <= last.end().to_bits().saturating_add(1);
+        if touches {
+            *last = *last.start()..=*last.end().max(next.end());
+        }
+        touches
+    });
+    listed(ranges.iter().map(span))
+}

@@ -1,0 +1,187 @@
+//! Ingresses on running machines: ports, changes under load, the address, certificates.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::services::{service, sh};
+use crate::world::{World, app};
+
+const ADDRESS: &str = "10.77.0.200";
+
+/// Leads `NAME.test` to the service of that name.
+pub fn ingress(name: &str, annotations: Value, tls: Value) -> Value {
+    let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}});
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name, "annotations": annotations},
+        "spec": {"tls": tls, "rules": [{"host": format!("{name}.test"), "http": {"paths": [path]}}]},
+    })
+}
+
+fn tls() -> Value {
+    json!([{"hosts": ["web.test"], "secretName": "web-tls"}])
+}
+
+fn web(world: &World, replicas: u32) {
+    let mut web = app("web", replicas);
+    web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(2);
+    web["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
+    world.apply(0, &web);
+    service(world, "web", json!({}));
+    sh(world, 0, "skein rollout status deployment/web");
+}
+
+/// All that curl says outside, when every name leads to this address.
+fn curl(world: &World, at: &str, flags: &str) -> String {
+    world
+        .bed
+        .outside()
+        .run(["sh", "-c", &format!("curl -sS -m 20 --noproxy '*' --connect-to ::{at}: {flags} 2>&1")])
+        .unwrap()
+        .stdout
+}
+
+/// Writes /srv/NAME.crt and /srv/NAME.key.
+fn certificate(world: &World, name: &str, valid_for: &str) {
+    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -addext basicConstraints=CA:FALSE";
+    sh(
+        world,
+        0,
+        &format!(
+            "cd /srv && openssl req -x509 {key} -subj /CN={name} -addext subjectAltName={valid_for} -out {name}.crt -keyout {name}.key"
+        ),
+    );
+}
+
+fn until_told(world: &World, text: &str) {
+    world.until(text, || sh(world, 0, "skein events").contains(text));
+}
+
+/// What goes wrong for a client meanwhile.
+fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
+    let (mut failures, is_done) = (Vec::new(), AtomicBool::new(false));
+    testbed::clock::threads(|scope| {
+        let acting = scope.spawn(act);
+        while !is_done.swap(acting.is_finished(), Relaxed) {
+            let said = curl(world, ADDRESS, "-k 'https://web.test/?[1-5]'");
+            failures.extend(said.lines().filter(|line| *line != "hello").map(String::from));
+        }
+    });
+    failures
+}
+
+#[test]
+fn an_ingress_is_served_through_changes_and_deaths() {
+    let world = &World::of(3, "ingress");
+    let addresses =
+        || sh(world, 0, "skein get ingress web -o jsonpath='{.status.loadBalancer.ingress[*].ip}'");
+    assert!(!sh(world, 0, "ss -ltn").contains(":80 "));
+    let other = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
+    world.until("another program has the port", || sh(world, 2, "ss -ltn").contains(":80 "));
+    world.apply(0, &ingress("web", json!({}), tls()));
+    for text in ["Port 80 of host3", "no Service web", "no Secret web-tls"] {
+        until_told(world, text);
+    }
+    assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
+    drop(other);
+    world.until("it is free", || addresses().ends_with(".13"));
+    let said = sh(world, 0, "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 2>&1");
+    assert!(said.contains("limit-rps has no effect"), "{said}");
+    web(world, 3);
+    sh(world, 0, &format!("skein address-pool add {ADDRESS}"));
+    world.until("it has the pool's address", || {
+        addresses() == ADDRESS && curl(world, ADDRESS, "-kL web.test") == "hello\n"
+    });
+
+    let failures = failures_while(world, || {
+        for name in ["first", "second"] {
+            certificate(world, name, "DNS:web.test");
+            sh(
+                world,
+                0,
+                &format!(
+                    "skein create secret tls web-tls --cert /srv/{name}.crt --key /srv/{name}.key --dry-run=client -o json | skein apply -f -"
+                ),
+            );
+            let flags =
+                format!("-i --cacert {}/{name}.crt https://web.test", world.host(0).srv_path().display());
+            world.until("it is shown", || curl(world, ADDRESS, &flags).starts_with("HTTP/2 200"));
+            world.apply(0, &ingress(name, json!({}), json!([])));
+            sh(world, 0, "skein rollout restart deployment/web && skein rollout status deployment/web");
+        }
+    });
+    assert_eq!(failures, [""; 0]);
+
+    let holder = |asked| {
+        (0..3)
+            .find(|host| sh(world, asked, "skein address-pool ls").contains(world.host(*host).name()))
+            .unwrap()
+    };
+    let first = holder(0);
+    let log = sh(world, first, "tail -1 /var/lib/skein/access.log");
+    assert!(log.starts_with("10.77.0.100 ") && log.contains(" default/web 10.42."), "{log}");
+    world.host(first).stop_agent(Signal::SIGKILL).unwrap();
+    assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "a request waits for the address to move");
+    world.bed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
+    assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
+    world.host(first).start_agent().unwrap();
+    world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
+
+    let second = holder(first);
+    let [lost, rest @ ..] = [3 - first - second, first, second].map(|host| world.host(host).name());
+    let failures = failures_while(world, || {
+        world.bed.partition(&[&[lost], &[rest[0], rest[1], "outside"]]).unwrap();
+        world.until("it is dead", || sh(world, second, "skein node ls").contains("dead"));
+    });
+    assert_eq!(failures, [""; 0]);
+    sh(world, second, "skein delete ingress --all");
+    world.until("the ports are given back", || !sh(world, second, "ss -ltn").contains(":80 "));
+}
+
+#[test]
+fn certificates_are_ordered_and_renewed() {
+    let world = &World::of(2, "acme");
+    web(world, 1);
+    certificate(world, "pebble", "IP:10.77.0.11");
+    let settings = json!({"pebble": {
+        "listenAddress": "10.77.0.11:14000", "managementListenAddress": "10.77.0.11:15000", "httpPort": 80, "tlsPort": 443,
+        "certificate": "/srv/pebble.crt", "privateKey": "/srv/pebble.key", "certificateValidityPeriod": 18,
+    }});
+    std::fs::write(world.host(0).srv_path().join("pebble.json"), settings.to_string()).unwrap();
+    // Every name leads to the machine that does not order.
+    let names = "pebble-challtestsrv -defaultIPv4 10.77.0.12 -defaultIPv6= -http01= -https01= -tlsalpn01=";
+    let authority = "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver 127.0.0.1:8053";
+    let _servers = [names, authority].map(|line| world.host(0).spawn(line.split(' ')).unwrap());
+    world.until("it is there", || {
+        world
+            .host(0)
+            .run(["curl", "-ko", "/srv/root.crt", "https://10.77.0.11:15000/roots/0"])
+            .unwrap()
+            .success()
+    });
+    let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
+    world.apply(0, &ingress("web", annotations.clone(), tls()));
+    until_told(world, "there is no ClusterIssuer test");
+    let acme = json!({
+        "server": "https://10.77.0.11:14000/dir", "email": "admin@web.test", "caBundle": sh(world, 0, "base64 -w0 /srv/pebble.crt"),
+        "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {"ingress": {"class": "nginx"}}}],
+    });
+    world.apply(0, &json!({"apiVersion": "cert-manager.io/v1", "kind": "ClusterIssuer", "metadata": {"name": "test"}, "spec": {"acme": acme}}));
+    let flags = format!("-v --cacert {}/root.crt https://web.test", world.host(0).srv_path().display());
+    let mut shown = std::collections::BTreeSet::new();
+    world.until("two certificates were trusted", || {
+        let said = curl(world, "10.77.0.12", &flags);
+        shown.extend(
+            said.lines()
+                .find(|line| line.contains("expire date") && said.contains("\nhello\n"))
+                .map(String::from),
+        );
+        shown.len() == 2
+    });
+    assert_eq!(world.get(0, "secret", "web-tls")["type"], "kubernetes.io/tls");
+    sh(world, 0, r#"curl -sd '{"host": "lost.test", "addresses": ["10.77.0.100"]}' localhost:8055/add-a"#);
+    world.apply(0, &ingress("lost", annotations, json!([{"hosts": ["lost.test"], "secretName": "lost"}])));
+    until_told(world, "lost.test must lead to the Ingress's address");
+}

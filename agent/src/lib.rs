@@ -5,6 +5,7 @@
 pub mod clock;
 mod context;
 mod controllers;
+pub mod doctor;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod keyring;

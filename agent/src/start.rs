@@ -302,7 +302,8 @@ async fn order(orders: mpsc::Sender<Order>, told: SetupCommand) -> Result<Value,
     result.map_err(ApiError::BadRequest)
 }
 
-fn parse_address(text: &str) -> Option<SocketAddr> {
+/// A member's, as people write it.
+pub fn parse_address(text: &str) -> Option<SocketAddr> {
     let with_port = text.parse::<SocketAddr>().ok();
     with_port.or_else(|| text.parse().ok().map(|ip| SocketAddr::new(ip, crate::start::config::MESH_PORT)))
 }

@@ -17,6 +17,7 @@ mod create;
 mod delete;
 mod describe;
 mod diff;
+mod doctor;
 mod exec;
 mod explain;
 mod expose;
@@ -42,6 +43,7 @@ mod template;
 mod things;
 mod times;
 mod top;
+mod upgrade;
 mod users;
 mod volume;
 mod wait;
@@ -83,6 +85,12 @@ enum Command {
     Init(cluster::Init),
     /// Make this machine a member of a cluster.
     Join(cluster::Join),
+    /// Check this machine; in a cluster, all machines and the ways between them.
+    #[command(after_help = "Example: skein doctor 192.0.2.11")]
+    Doctor(doctor::Doctor),
+    /// Give all machines another binary, one after the other. Containers go on.
+    #[command(after_help = "Example: skein upgrade ./skein")]
+    Upgrade(upgrade::Upgrade),
     /// Join tokens.
     #[command(subcommand)]
     Token(cluster::Token),
@@ -291,6 +299,8 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Agent(_) => {}
         Command::Init(init) => init.run(&client).await?,
         Command::Join(join) => join.run(&client).await?,
+        Command::Doctor(doctor) => return doctor.run(&client).await,
+        Command::Upgrade(upgrade) => upgrade.run(&client).await?,
         Command::Token(token) => token.run(&client).await?,
         Command::Cluster(cluster) => cluster.run(&client).await?,
         Command::Node(node) => node.run(&client).await?,

@@ -23,13 +23,18 @@ struct ForeignChain<'a> {
 
 /// One condition that names every blocking chain, or none.
 pub fn blocked(items: &[Value], desired: &Desired) -> Option<Condition> {
+    in_the_way(items, desired.networks.len()).map(Condition::NetworkBlocked)
+}
+
+/// The same in words, for a machine with so many networks.
+pub fn in_the_way(items: &[Value], networks: usize) -> Option<String> {
     let blocking: Vec<String> = items
         .iter()
         .filter_map(|item| foreign_chain(item.get("chain")?))
-        .filter(|chain| drops(chain, items, desired.networks.len()))
+        .filter(|chain| drops(chain, items, networks))
         .map(|chain| describe(&chain))
         .collect();
-    (!blocking.is_empty()).then(|| Condition::NetworkBlocked(blocking.join("; ")))
+    (!blocking.is_empty()).then(|| blocking.join("; "))
 }
 
 fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {

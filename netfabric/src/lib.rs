@@ -26,4 +26,5 @@ pub use desired::{
     Traffic,
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
+pub use kernel::observe::firewall_in_the_way;
 pub use net::{Ipv4Net, LinkName, Mac, VXLAN_PORT, is_our_link};

@@ -23,6 +23,8 @@ mod deaths;
 mod disk;
 #[path = "cluster/distribution.rs"]
 mod distribution;
+#[path = "cluster/doctor.rs"]
+mod doctor;
 #[path = "cluster/fabric.rs"]
 mod fabric;
 #[path = "cluster/failing_disk.rs"]
@@ -75,6 +77,8 @@ mod released;
 mod remote;
 #[path = "cluster/returned.rs"]
 mod returned;
+#[path = "cluster/rolling.rs"]
+mod rolling;
 #[path = "cluster/rollouts.rs"]
 mod rollouts;
 #[path = "cluster/secrets.rs"]

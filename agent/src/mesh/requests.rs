@@ -127,6 +127,9 @@ async fn answer(
         }
         Request::Changes { uid, container } => commit::changes(&cluster, &uid, &container).await,
         Request::Commit(wish) => commit::commit(&cluster, &wish).await,
+        Request::Examine { revision, newcomer } => Response::Findings(
+            serde_json::to_vec(&crate::doctor::here(&cluster, revision, newcomer).await).unwrap_or_default(),
+        ),
         Request::Marks => consistency::own(&cluster).await,
         Request::NetworkFollows { revision } => leaving::answer(&cluster, revision).await,
         Request::Replace { signing_request, life, place, why } => {

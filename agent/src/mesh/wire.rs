@@ -96,6 +96,8 @@ pub enum Request {
     Changes { uid: String, container: String },
     /// Make an image of one (a `node::build::commit::Wish`, JSON). From cluster version 4 on.
     Commit(Vec<u8>),
+    /// What is wrong with you, and on the way to the others; or only on the way to a newcomer? From cluster version 4 on.
+    Examine { revision: u64, newcomer: Option<u64> },
 }
 
 /// What a client wants of a container.
@@ -220,6 +222,8 @@ pub enum Response {
     Differences(Vec<String>),
     /// The new image's id.
     Committed(String),
+    /// Those of `doctor`, JSON.
+    Findings(Vec<u8>),
 }
 
 /// Sent before a `JoinRequest` by a machine that speaks the second version of the protocol: the cluster versions its binary supports.

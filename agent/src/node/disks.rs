@@ -74,7 +74,7 @@ pub fn watch(cluster: Arc<MemberContext>) -> watch::Receiver<Option<String>> {
 }
 
 /// The first place without enough room, in words that stay the same while it is so.
-fn short(data: &Path, was_short: bool) -> Option<String> {
+pub fn short(data: &Path, was_short: bool) -> Option<String> {
     let is_short = |place: &PathBuf| {
         statvfs(place).is_ok_and(|disk| {
             let bytes = |blocks| blocks * disk.fragment_size();

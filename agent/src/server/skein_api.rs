@@ -44,6 +44,9 @@ pub async fn answer(
     let parts: Vec<&str> = rest.split('/').collect();
     match (request.method().clone(), parts.as_slice()) {
         (Method::GET, ["cluster"]) => status(cluster).await,
+        (Method::GET, ["doctor"]) => {
+            Ok(http::json(200, &json!(crate::doctor::everywhere(cluster, query.is_true("joined")).await)))
+        }
         (Method::POST, ["tokens"]) => token(cluster, query.is_true("noVoter")).await,
         (Method::GET, ["kubeconfig"]) if user.local => kubeconfig(cluster).await,
         (Method::POST, ["recovery-key"]) if user.local => upkeep::recovery_key(cluster).await,

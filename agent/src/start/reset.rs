@@ -71,7 +71,7 @@ pub async fn reset(config: &Config) -> Result<(), ResetError> {
     for log in ["access.log", "access.log.1"] {
         let _ = std::fs::remove_file(config.data.join(log));
     }
-remove(&config.run)?;
+    remove(&config.run)?;
     Ok(())
 }
 

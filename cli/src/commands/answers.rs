@@ -152,7 +152,7 @@ const TABLE: &[(&str, Answer)] = &[
     ("ctr", Instead("'skein ps' lists containers, 'skein images' images")),
     ("etcd-snapshot", BACKUP),
     ("secrets-encrypt", Instead("the cluster's secrets are always encrypted")),
-    ("check-config", Instead("'skein agent' checks the machine when it starts, and says what is missing")),
+    ("check-config", Instead("'skein doctor' checks the machines, and says what is missing")),
     // uncloud and others
     ("machine init", FOUND),
     ("machine add", INVITE),

@@ -83,6 +83,7 @@ impl Join {
             answer["cluster"].as_str().unwrap_or(""),
             answer["name"].as_str().unwrap_or("")
         );
+        super::doctor::after_joining(client).await;
         println!("\n{NEXT}");
         Ok(())
     }

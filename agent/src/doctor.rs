@@ -1,0 +1,88 @@
+//! Whether machines have what a cluster needs, and reach each other.
+//!
+//! Decides who looks at what. Everything is tried rather than read from settings, and nothing stays changed.
+
+pub mod machine;
+mod peer;
+
+use std::time::Duration;
+
+use api::network::{Network, overlay};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use crate::context::MemberContext;
+use crate::members::Member;
+use crate::mesh::wire::{Request, Response};
+use crate::node::fabric::leaving;
+pub use peer::Peer;
+
+/// For a member's answer.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Finding {
+    pub topic: String,
+    pub is_fault: bool,
+    /// Of a fault, also what mends it.
+    pub text: String,
+}
+
+impl Finding {
+    pub fn of(topic: &str, found: Result<String, String>) -> Finding {
+        Finding { topic: topic.into(), is_fault: found.is_err(), text: found.unwrap_or_else(|why| why) }
+    }
+}
+
+/// What every member finds. If this one has just joined, only of the ways to and from it.
+pub(crate) async fn everywhere(cluster: &MemberContext, has_joined: bool) -> Vec<(String, Vec<Finding>)> {
+    let revision = cluster.store.linearizable().await.map_or(0, |view| view.revision().0);
+    let newcomer = has_joined.then_some(cluster.me().0);
+    let asked = members(cluster, has_joined).map(async |member| {
+        if member.node_id() == cluster.me() {
+            return (member.name, here(cluster, revision, newcomer).await);
+        }
+        let found = match cluster
+            .mesh
+            .request_for(member.node_id(), Request::Examine { revision, newcomer }, PATIENCE)
+            .await
+        {
+            Ok(Response::Findings(found)) => serde_json::from_slice(&found).unwrap_or_default(),
+            _ if has_joined => Vec::new(),
+            _ => vec![Finding::of(
+                "agent",
+                Err("it does not answer, or is an older one: run 'skein doctor' there".into()),
+            )],
+        };
+        (member.name, found)
+    });
+    join_all(asked).await
+}
+
+/// What this member finds, once its network follows that state.
+pub(crate) async fn here(cluster: &MemberContext, revision: u64, newcomer: Option<u64>) -> Vec<Finding> {
+    leaving::answer(cluster, revision).await;
+    let me = cluster.me().0;
+    let others = members(cluster, newcomer.is_some())
+        .filter(|member| member.id != me && newcomer.is_none_or(|new| [me, member.id].contains(&new)));
+    let ways = join_all(others.map(|member| {
+        let overlay = Network::default().block(member.block).map(overlay);
+        Peer { name: member.name, mesh: member.address, api_port: member.api_port, overlay }.examine()
+    }));
+    let mut found = match newcomer {
+        None => machine::examine(&cluster.config).await,
+        Some(new) if new == me => vec![machine::firewall().await],
+        Some(_) => Vec::new(),
+    };
+    found.extend(ways.await.into_iter().flatten());
+    found
+}
+
+/// Who is known to be gone is no news to a newcomer.
+fn members(cluster: &MemberContext, only_well: bool) -> impl Iterator<Item = Member> {
+    let gone = control::health::nodes_that(&cluster.store.view(), |health| {
+        only_well && health != control::health::Health::Well
+    });
+    cluster.roster.all().into_iter().filter(move |member| !gone.contains(&member.name))
+}

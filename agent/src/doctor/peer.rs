@@ -1,0 +1,151 @@
+//! The way to another machine: its three ports, the size of packets, its clock.
+//!
+//! Every probe is a new connection, which a firewall judges afresh, and needs no membership.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use netfabric::VXLAN_PORT;
+use nix::sys::socket::{getsockopt, sockopt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+
+use super::Finding;
+use crate::clock;
+use crate::node::worker::probing::tls;
+
+/// How long each try of a probe has.
+const TRIES_MS: [u64; 4] = [100, 400, 1000, 1500];
+/// The headers of IPv4 and UDP, and the smallest packet that QUIC answers.
+const HEADERS: usize = 28;
+const SMALLEST: usize = 1200 + HEADERS;
+/// Seconds by which clocks may differ.
+const SKEW_S: i64 = 2;
+
+pub struct Peer {
+    pub name: String,
+    pub mesh: SocketAddr,
+    pub api_port: u16,
+    /// Its address in the default network, if this machine is in that.
+    pub overlay: Option<Ipv4Addr>,
+}
+
+impl Peer {
+    pub async fn examine(self) -> Vec<Finding> {
+        let (Peer { name, mesh, api_port, .. }, mut faults) = (&self, Vec::new());
+        let connect =
+            |to: IpAddr| tried(move || async move { TcpStream::connect((to, *api_port)).await.ok() });
+        let (mtu, api) = tokio::join!(tried(|| answers(*mesh, SMALLEST)), connect(mesh.ip()));
+        let closed = |port, of| format!("port {port}/{of} of {name} is closed; there: {}", opening(port, of));
+        match (mtu, &api) {
+            (None, None) => faults.push(("ports", format!("{name} answers at no port. Does its agent run, as a member? Else there: 'ufw allow {api_port}/tcp; ufw allow {}/udp'", mesh.port()))),
+            (None, _) => faults.push(("ports", closed(mesh.port(), "udp"))),
+            (_, None) => faults.push(("ports", closed(*api_port, "tcp"))),
+            _ => {}
+        }
+        if let Some(api) = api {
+            let before = clock::wall();
+            let theirs = timeout(Duration::from_secs(5), time_of(api)).await.ok().flatten();
+            faults.extend(theirs.is_none().then(|| {
+                (
+                    "clock",
+                    format!("{name} does not tell its time: 'ss -ltnp' there shows who has port {api_port}"),
+                )
+            }));
+            faults.extend(theirs.and_then(|theirs| skew(before, theirs, clock::wall())).map(|seconds| {
+                ("clock", format!("the clock of {name} differs by {seconds:+} s; on both machines: 'timedatectl set-ntp true'"))
+            }));
+            if let Some(overlay) = self.overlay
+                && connect(overlay.into()).await.is_none()
+            {
+                faults.push((
+                    "ports",
+                    format!(
+                        "port {VXLAN_PORT}/udp is closed to or from {name}; on both machines: {}",
+                        opening(VXLAN_PORT, "udp")
+                    ),
+                ));
+            }
+        }
+        if let Some(mtu) = mtu
+            && tried(|| answers(*mesh, mtu)).await.is_none()
+        {
+            let fits = largest(*mesh, mtu).await;
+            faults.push(("MTU", format!("packets to {name} are lost above {fits} bytes, and this machine sends {mtu}; on all machines: 'ip link set INTERFACE mtu {fits}'")));
+        }
+        let well = faults
+            .is_empty()
+            .then(|| Finding::of("way", Ok(format!("to {name}: ports, clock, MTU {}", mtu.unwrap_or(0)))));
+        faults.into_iter().map(|(topic, text)| Finding::of(topic, Err(text))).chain(well).collect()
+    }
+}
+
+fn opening(port: u16, of: &str) -> String {
+    format!(
+        "'ufw allow {port}/{of}', 'firewall-cmd --add-port {port}/{of}' or 'nft insert rule inet filter input {of} dport {port} accept'"
+    )
+}
+
+async fn tried<T, F: Future<Output = Option<T>>>(probe: impl Fn() -> F) -> Option<T> {
+    for limit in TRIES_MS.map(Duration::from_millis) {
+        match timeout(limit, probe()).await {
+            Ok(Some(found)) => return Some(found),
+            Ok(None) => tokio::time::sleep(limit / 2).await,
+            Err(_) => {}
+        }
+    }
+    None
+}
+
+/// The route's MTU, once a packet of this size is answered: QUIC tells anybody that it lacks a version (RFC 9000, 6.3).
+async fn answers(mesh: SocketAddr, size: usize) -> Option<usize> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?;
+    socket.connect(mesh).await.ok()?;
+    let mut packet = vec![0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
+    packet.resize(size.max(SMALLEST) - HEADERS, 0);
+    socket.send(&packet).await.ok()?;
+    socket.recv(&mut packet).await.ok()?;
+    getsockopt(&socket, sockopt::IpMtu).ok()?.try_into().ok()
+}
+
+async fn largest(mesh: SocketAddr, mut lost: usize) -> usize {
+    let mut fits = SMALLEST;
+    while fits + 1 < lost {
+        let size = fits.midpoint(lost);
+        match timeout(Duration::from_millis(400), answers(mesh, size)).await {
+            Ok(Some(_)) => fits = size,
+            _ => lost = size,
+        }
+    }
+    fits
+}
+
+/// As the API tells it with every answer.
+async fn time_of(api: TcpStream) -> Option<Timestamp> {
+    let (mut api, mut answer) = (tls::over(api, "skein").await.ok()?, [0; 512]);
+    api.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.ok()?;
+    let count = api.read(&mut answer).await.ok()?;
+    let date =
+        std::str::from_utf8(&answer[..count]).ok()?.lines().find_map(|line| line.strip_prefix("date: "))?;
+    jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()
+}
+
+/// By how much their time lies outside of the time that the question took, if that is too much.
+fn skew(asked: Timestamp, theirs: Timestamp, answered: Timestamp) -> Option<i64> {
+    Some(theirs.as_second() - theirs.max(asked).min(answered).as_second())
+        .filter(|seconds| seconds.abs() > SKEW_S)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_slow_answer_is_no_wrong_clock() {
+        let at = |second| jiff::Timestamp::from_second(second).unwrap();
+        assert_eq!(
+            [90, 99, 104, 165].map(|theirs| super::skew(at(100), at(theirs), at(105))),
+            [Some(-10), None, None, Some(60)]
+        );
+    }
+}

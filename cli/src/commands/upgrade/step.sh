@@ -1,0 +1,56 @@
+# One machine's part of 'skein upgrade', run in its own root. The new binary comes on standard input.
+# Arguments: the agent's socket, and the seconds that an agent has to come up.
+set -eu
+socket=$1 limit=$2
+export SYSTEMD_IGNORE_CHROOT=1
+
+fail() { echo "$*"; exit 1; }
+
+agent() {
+    for pid in $(grep -ls '^PPid:.1$' /proc/[0-9]*/status | cut -d/ -f3); do
+        case $(tr '\0' ' ' <"/proc/$pid/cmdline") in *"skein agent "*) echo "$pid"; return ;; esac
+    done 2>/dev/null
+}
+
+# The same process answers, with a majority's state, three seconds apart.
+comes_up() {
+    answers() { timeout 10 "$file" --socket "$socket" get namespace default >/dev/null 2>&1; }
+    end=$(($(date +%s) + limit))
+    until answers && pid=$(agent) && [ "/proc/$pid/exe" -ef "$file" ] && sleep 3 && answers && [ "$(agent)" = "$pid" ]; do
+        [ "$(date +%s)" -lt $end ] || return 1
+        sleep 0.5
+    done
+}
+
+old=$(agent)
+unattended="nothing would start its agent again: install it as the unit 'skein', or upgrade it by hand"
+[ -n "$old" ] || fail "$unattended"
+if [ -d /run/systemd/system ]; then
+    # Pods of the first release do not see the machine's processes: systemd hears them by D-Bus only.
+    systemctl is-active --quiet skein 2>/dev/null || export SYSTEMCTL_FORCE_BUS=1
+    main=$(systemctl show --property MainPID --value skein) || fail "systemd cannot be reached: 'apt install dbus' there"
+    [ "$main" = "$old" ] || fail "$unattended"
+    restart() { systemctl restart skein || true; }
+else
+    read -r own _ </proc/self/stat
+    [ "$own" = $$ ] || fail "$unattended"
+    restart() { kill "$(agent)" 2>/dev/null || true; }
+fi
+
+file=$(readlink "/proc/$old/exe")
+file=${file% (deleted)}
+trap 'rm -f "$file.new" "$file.old"' EXIT
+cat >"$file.new"
+if cmp -s "$file.new" "/proc/$old/exe"; then echo "runs it already"; exit; fi
+cp "/proc/$old/exe" "$file.old"
+chmod 755 "$file.new" "$file.old"
+sync "$file.new" "$file.old"
+"$file.new" version >/dev/null || fail "the new binary does not run there; nothing was changed"
+mv "$file.new" "$file"
+restart
+if comes_up; then sync "${file%/*}"; echo upgraded; exit; fi
+mv "$file.old" "$file"
+restart
+why="the new agent did not come up within $limit s ('journalctl -u skein' there says why)"
+limit=$((limit + 60))
+if comes_up; then fail "$why; the old one is back"; else fail "$why, and the old one does not either"; fi

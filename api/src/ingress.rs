@@ -78,14 +78,8 @@ pub fn missing_guard(ingress: &Object) -> Option<&str> {
     idle(ingress).find(is_guard).map(|(name, _)| name)
 }
 
-/// For whoever writes it.
+/// For whoever writes it. Of guards the proxy tells.
 pub fn warnings(ingress: &Object) -> Vec<String> {
-    let told = idle(ingress).map(|said| match is_guard(&said) {
-        true => format!(
-            "{} is not supported, and may be what keeps strangers out: skein answers 503 while it is there",
-            said.0
-        ),
-        false => format!("{} has no effect: this release does not act upon it", said.0),
-    });
-    told.collect()
+    let harmless = idle(ingress).filter(|said| !is_guard(said));
+    harmless.map(|(name, _)| format!("{name} has no effect: this release does not act upon it")).collect()
 }

@@ -150,9 +150,10 @@ impl HttpClient for Https {
         Box::pin(async move {
             answer.await.map(BytesResponse::from).map_err(|error| {
                 let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
-                instant_acme::Error::Other(
-                    format!("{uri} does not answer: {}", cause.unwrap_or(&error)).into(),
-                )
+                let cause = cause.unwrap_or(&error).to_string();
+                let advice =
+                    if cause.contains("certificate") { "; caBundle names the CA that signed it" } else { "" };
+                instant_acme::Error::Other(format!("{uri} does not answer: {cause}{advice}").into())
             })
         })
     }

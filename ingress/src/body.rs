@@ -21,12 +21,27 @@ pub struct Progress {
 #[derive(Default)]
 pub struct Upload {
     source: Option<(Incoming, Arc<Progress>)>,
-    limit: u64,
+    pub limit: u64,
+    is_http2: bool,
+}
+
+/// Some clients of HTTP/2 lose an early answer if their stream is reset: they are heard out for a while.
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some((mut body, _)) =
+            self.source.take().filter(|(body, _)| self.is_http2 && !body.is_end_stream())
+        {
+            let rest = async move {
+                while let Some(Ok(_)) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
+            };
+            crate::clock::spawn(async { tokio::time::timeout(crate::framing::LINGER, rest).await });
+        }
+    }
 }
 
 impl Upload {
-    pub fn new(body: Incoming, limit: u64) -> Upload {
-        Upload { source: (!body.is_end_stream()).then(|| (body, Arc::default())), limit }
+    pub fn new(body: Incoming, is_http2: bool) -> Upload {
+        Upload { source: (!body.is_end_stream()).then(|| (body, Arc::default())), limit: u64::MAX, is_http2 }
     }
 
     /// None for an empty one.
@@ -43,7 +58,7 @@ impl Body for Upload {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let Upload { source: Some((body, progress)), limit } = self.get_mut() else {
+        let Upload { source: Some((body, progress)), limit, .. } = self.get_mut() else {
             return Poll::Ready(None);
         };
         let fail = |status| progress.fault.get_or_init(|| status).canonical_reason().unwrap_or("");

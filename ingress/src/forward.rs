@@ -71,8 +71,8 @@ impl Pool {
                 };
                 let spare = may_repeat.then(|| copy(&request));
                 let moved = || {
-                    (!may_repeat || !is_lost())
-                        .then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
+                    let is_hopeless = may_repeat && is_lost() || endpoint.is_dead(dialer);
+                    (!is_hopeless).then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
                 };
                 let outcome = wait(pin!(lease.send(request)), settings.answer, moved).await;
                 if let Some(fault) = progress.as_ref().and_then(|body| body.fault.get()) {

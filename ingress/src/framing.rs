@@ -16,7 +16,7 @@ use tokio::time::Sleep;
 /// Of a request's head, and so of any line.
 pub const LONGEST_HEAD: usize = 64 << 10;
 /// How long a client that still sends is heard out: a close before that would take our answer with it.
-const LINGER: Duration = Duration::from_secs(5);
+pub const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Place {

@@ -27,7 +27,7 @@ use crate::forward::Pool;
 use crate::headers::{self, Client};
 use crate::log::{Entry, Log};
 use crate::routes::Routes;
-use crate::settings::{Protocol, Settings};
+use crate::settings::{Protocol, REQUEST_URI, Settings};
 use crate::upstream::{Address, Dialer, Endpoint, Endpoints};
 use crate::{clock, target};
 use answer::{Download, Source, own};
@@ -90,6 +90,11 @@ impl Proxy {
         self.table.send_replace(Arc::new(new));
     }
 
+    /// Requests that wait for these addresses wait no more.
+    pub fn set_dead(&self, blocks: Vec<api::prefix::Ipv4Net>) {
+        self.dialer.dead.send_replace(blocks);
+    }
+
     /// The access log's lines since the last call, once there are any.
     pub async fn logged(&self) -> Vec<u8> {
         self.log.take().await
@@ -133,6 +138,7 @@ impl Proxy {
         client: &Arc<Client>,
         entry: &mut Entry,
     ) -> Result<Response<Source>, StatusCode> {
+        let mut body = Upload::new(body, head.version == Version::HTTP_2);
         let is_sound = !client.signs.is_broken.load(Relaxed) && head.method != Method::CONNECT;
         let authority = authority.filter(|_| is_sound).ok_or(BAD)?;
         let (host, path) = (target::host(&authority), target::canonical(head.uri.path()).ok_or(BAD)?);
@@ -158,11 +164,18 @@ impl Proxy {
         {
             return Ok(own(StatusCode::UNAUTHORIZED, Some((WWW_AUTHENTICATE, users.challenge.clone()))));
         }
-        if body.size_hint().lower() > settings.body_bytes {
+        body.limit = settings.body_bytes;
+        if body.size_hint().lower() > body.limit {
             return Err(StatusCode::PAYLOAD_TOO_LARGE);
         }
         if let Some(template) = &settings.rewrite {
             head.uri = route.rewritten(template, &head.uri).ok_or(BAD)?;
+            if head.uri.scheme().is_some() {
+                return Ok(own(
+                    StatusCode::FOUND,
+                    Some((LOCATION, head.uri.to_string().parse().map_err(|_| BAD)?)),
+                ));
+            }
         }
         headers::for_backend(&mut head, authority, client, settings);
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
@@ -171,8 +184,7 @@ impl Proxy {
             .get(*backend)
             .filter(|pool| !pool.endpoints.is_empty())
             .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-        let request =
-            spoken(head, Upload::new(body, settings.body_bytes), pool.endpoints[0].protocol).ok_or(BAD)?;
+        let request = spoken(head, body, pool.endpoints[0].protocol).ok_or(BAD)?;
         let (mut response, _lease) = pool.ask(request, settings, &self.dialer, entry).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             client.signs.is_upgraded.store(upgrade.is_some(), Relaxed);
@@ -197,7 +209,10 @@ fn redirection(settings: &Settings, secure: Option<&str>, uri: &Uri) -> Option<(
             StatusCode::PERMANENT_REDIRECT,
             format!("https://{host}{}", uri.path_and_query()?).parse().ok()?,
         )),
-        (_, Some(place)) => Some((StatusCode::MOVED_PERMANENTLY, place.clone())),
+        (_, Some(place)) => Some((
+            StatusCode::MOVED_PERMANENTLY,
+            place.replace(REQUEST_URI, uri.path_and_query()?.as_str()).parse().ok()?,
+        )),
         _ => Some((
             StatusCode::FOUND,
             settings.app_root.clone().filter(|root| uri.path() == "/" && root != "/")?,

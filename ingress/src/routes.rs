@@ -92,7 +92,7 @@ impl Routes {
         }
         if let Some(backend) = ingress.0["spec"].get("defaultBackend") {
             let leads = self.backend(ingress, &settings, backend, &mut faults);
-            for host in hosts(ingress).chain([String::new()]) {
+            for host in hosts(ingress).chain(ingress.list("/spec/rules").is_empty().then(String::new)) {
                 let route = Route {
                     owner: owner.clone(),
                     path: String::new(),
@@ -103,6 +103,14 @@ impl Routes {
             }
         }
         faults
+    }
+
+    /// What is wrong with an Ingress whatever else there is.
+    pub fn faults_of(mut ingress: Object) -> Vec<String> {
+        ingress.set(&["spec", "tls"], Value::Null);
+
+        ingress.set_annotation(&format!("{}auth-secret-type", api::ingress::NGINX), "");
+        Routes::default().add(&ingress, &mut |_, _| Ok(Object(serde_json::json!({"data": {"auth": ""}}))))
     }
 
     fn add_certificates(&mut self, ingress: &Object, secrets: &mut Secrets<'_>) -> Vec<String> {
@@ -238,7 +246,8 @@ impl Route {
         if let Some(query) = uri.query() {
             made.extend([if made.contains('?') { "&" } else { "?" }, query]);
         }
-        let made: hyper::Uri = format!("/{}", made.trim_start_matches('/')).parse().ok()?;
+        let root = if template.starts_with("http") { "" } else { "/" };
+        let made: hyper::Uri = format!("{root}{}", made.trim_start_matches('/')).parse().ok()?;
         canonical(made.path()).is_some().then_some(made)
     }
 }

@@ -16,6 +16,9 @@ use crate::passwords::Users;
 const CONNECT: Duration = Duration::from_secs(5);
 const ANSWER: Duration = Duration::from_secs(60);
 
+/// The one variable of nginx that we have: the request's path and query.
+pub const REQUEST_URI: &str = "$request_uri";
+
 /// Finds a Secret by namespace and name, or says why not.
 pub type Secrets<'a> = dyn FnMut(&str, &str) -> Result<Object, String> + 'a;
 
@@ -46,7 +49,7 @@ pub struct Settings {
     /// Whether plain requests are sent to HTTPS; none: where their host is listed under `tls`.
     pub redirects: Option<bool>,
     pub app_root: Option<HeaderValue>,
-    pub moved: Option<HeaderValue>,
+    pub moved: Option<String>,
     pub host: Option<HeaderValue>,
     pub prefix: Option<HeaderValue>,
     pub body_bytes: u64,
@@ -69,15 +72,18 @@ impl Settings {
         let (read, send) = (said.seconds("proxy-read-timeout")?, said.seconds("proxy-send-timeout")?);
         let forced = said.flag("force-ssl-redirect")?.filter(|on| *on);
         let path = |text: &str| {
-            (text.starts_with(['/', '$']) && text.bytes().all(|byte| byte.is_ascii_graphic()))
-                .then(|| text.into())
+            (["/", "$", "http://", "https://"].iter().any(|start| text.starts_with(start))
+                && text.bytes().all(|byte| byte.is_ascii_graphic()))
+            .then(|| text.into())
         };
         Ok(Settings {
             rewrite: said.read("rewrite-target", "a path such as /$2", path)?,
             protocol: said.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
             redirects: forced.or(said.flag("ssl-redirect")?.filter(|on| !on)),
             app_root: said.header("app-root")?,
-            moved: said.header("permanent-redirect")?,
+            moved: said.read("permanent-redirect", "a URL, which may end with $request_uri", |text| {
+                path(text).filter(|_| !text.trim_end_matches(REQUEST_URI).contains('$'))
+            })?,
             host: said.header("upstream-vhost")?,
             prefix: said.header("x-forwarded-prefix")?,
             body_bytes: said

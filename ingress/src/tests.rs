@@ -279,6 +279,8 @@ async fn annotations_mean_what_they_mean_to_nginx() {
         ("whitelist-source-range", "192.0.2.0/24, 127.0.0.1", "GET /", "200 OK"),
         ("denylist-source-range", "127.0.0.0/8", "GET /", "403 "),
         ("force-ssl-redirect", "true", "GET /a?b", "Location: https://a.test/a?b"),
+        ("permanent-redirect", "https://b.test$request_uri", "GET /a?b", "Location: https://b.test/a?b"),
+        ("rewrite-target", "https://b.test/c", "GET /a?b", "Location: https://b.test/c?b"),
         ("app-root", "/app", "GET /", "Location: /app"),
         ("upstream-vhost", "inner", "GET /", r#""host": "inner""#),
         ("proxy-read-timeout", "1", "GET /silent", "504 "),
@@ -330,6 +332,10 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
         front.lead(vec![good.clone()], vec![failing.clone()]);
         silent
     });
+    let front = behind(&failing).await;
+    let ended = tokio::time::timeout(crate::upstream::IDLE / 2, front.expect("POST /", "|", "504 "));
+    front.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
+    assert!(ended.await.is_ok(), "nothing waits for a dead machine");
 }
 
 #[tokio::test]

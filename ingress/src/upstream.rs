@@ -50,6 +50,8 @@ pub struct Dialer {
     /// For HTTP/1 and for HTTP/2.
     tls: [tokio_rustls::TlsConnector; 2],
     places: Arc<Semaphore>,
+    /// The addresses of dead machines' pods.
+    pub(crate) dead: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
 }
 
 impl Dialer {
@@ -60,7 +62,11 @@ impl Dialer {
             tls.alpn_protocols = vec![protocol.into()];
             Arc::new(tls).into()
         };
-        Dialer { tls: ["http/1.1", "h2"].map(offering), places: Arc::new(Semaphore::new(connections)) }
+        Dialer {
+            tls: ["http/1.1", "h2"].map(offering),
+            places: Arc::new(Semaphore::new(connections)),
+            dead: Default::default(),
+        }
     }
 }
 
@@ -93,6 +99,13 @@ impl Endpoint {
 
     fn kept(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_dead(&self, dialer: &Dialer) -> bool {
+        self.address
+            .0
+            .parse()
+            .is_ok_and(|address| dialer.dead.borrow().iter().any(|block| block.contains(address)))
     }
 
     /// Lets go of idle connections.

@@ -173,7 +173,7 @@ impl Driver {
                     .map_err(|why| self.missing.push((uid.clone(), "NoBackend", why)))
                     .unwrap_or_default()
             });
-            self.ports.set(self.made.routes.clone(), found.collect());
+            self.ports.set(self.made.routes.clone(), found.collect(), self.backends.dead(view));
         }
         if is_new || is_round {
             let state = self.ports.open(view, self.cluster.name());

@@ -27,6 +27,8 @@ pub struct Rules {
     pub keep: fn(&Object, &mut Object),
     /// Gives it what no other object may have; the plan records that. The old object, if there is one; a number at random.
     pub allocate: Allocate,
+    /// What whoever writes it is warned of.
+    pub faults: fn(&Object) -> Vec<String>,
     /// The keys that go with it.
     pub holds: fn(&Object) -> Vec<String>,
     /// Whether the store has its content encrypted.
@@ -48,6 +50,7 @@ const BASE: Rules = Rules {
     prepare: |_| {},
     keep: |_, _| {},
     allocate: |_, _, _, _| Ok(TransactionBuilder::new()),
+    faults: |_| Vec::new(),
     holds: |_| Vec::new(),
     seals: false,
     can_go: |_| true,
@@ -57,7 +60,8 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 17] = [
+static RULES: [Rules; 18] = [
+    Rules { kind: "Ingress", faults: |object| ingress::Routes::faults_of(object.clone()), ..BASE },
     Rules {
         kind: "Network",
         keep: network::keep,

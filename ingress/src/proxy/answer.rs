@@ -35,6 +35,7 @@ pub fn own(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Res
         404 => ": no Ingress has this host and path",
         502 => ": the service refused the connection, or broke it off",
         503 => ": the service has no ready endpoint, or the Ingress has a fault",
+        504 => ": the service does not answer, or a NetworkPolicy keeps the proxy out",
         _ => "",
     };
     let mut response = Response::new(Source::Own(format!("{status}{why}\n").into()));

@@ -87,8 +87,17 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
     drop(other);
     world.until("it is free", || addresses().ends_with(".13"));
-    let said = sh(world, 0, "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 2>&1");
-    assert!(said.contains("limit-rps has no effect"), "{said}");
+    let said = sh(
+        world,
+        0,
+        "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 nginx.ingress.kubernetes.io/proxy-body-size=much 2>&1",
+    );
+    assert!(said.contains("limit-rps has no effect") && said.contains("It answers 503"), "{said}");
+    sh(
+        world,
+        0,
+        "skein annotate --overwrite ingress web nginx.ingress.kubernetes.io/proxy-body-size=1k; head -c 3M /dev/zero > /srv/big",
+    );
     web(world, 3);
     sh(world, 0, &format!("skein address-pool add {ADDRESS}"));
     world.until("it has the pool's address", || {
@@ -114,13 +123,19 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     });
     assert_eq!(failures, [""; 0]);
 
+    let said = curl(
+        world,
+        ADDRESS,
+        &format!("-k --data-binary @{}/big https://web.test", world.host(0).srv_path().display()),
+    );
+    assert!(said.starts_with("413 "), "{said}");
     let holder = |asked| {
         (0..3)
             .find(|host| sh(world, asked, "skein address-pool ls").contains(world.host(*host).name()))
             .unwrap()
     };
     let first = holder(0);
-    let log = sh(world, first, "tail -1 /var/lib/skein/access.log");
+    let log = sh(world, first, "grep ' 200 ' /var/lib/skein/access.log");
     assert!(log.starts_with("10.77.0.100 ") && log.contains(" default/web 10.42."), "{log}");
     world.host(first).stop_agent(Signal::SIGKILL).unwrap();
     assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "a request waits for the address to move");

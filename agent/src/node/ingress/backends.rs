@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::kind;
 use crate::node::fabric::kept::{Kept, Key};
+use crate::node::fabric::networks::Networks;
 use crate::node::fabric::services::{Slice, slice};
 
 pub struct Backends {
@@ -54,6 +55,18 @@ impl Backends {
             });
         }
         differs
+    }
+
+    /// The blocks of dead machines.
+    pub fn dead(&self, view: &View) -> Vec<api::prefix::Ipv4Net> {
+        let dead: Vec<_> =
+            self.unwell.all().filter(|(_, health)| *health == Health::Dead).map(|(name, _)| name).collect();
+        if dead.is_empty() {
+            return Vec::new();
+        }
+        let (networks, members) = (Networks::in_view(view), crate::members::in_view(view));
+        let members = members.iter().filter(|member| dead.contains(&&member.name));
+        members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
     }
 
     /// Or why it can have none.

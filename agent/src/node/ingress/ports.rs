@@ -42,9 +42,10 @@ impl Ports {
         }
     }
 
-    pub fn set(&self, routes: Arc<Routes>, backends: Vec<Endpoints>) {
+    pub fn set(&self, routes: Arc<Routes>, backends: Vec<Endpoints>, dead: Vec<api::prefix::Ipv4Net>) {
         if let Some((proxy, _)) = &self.running {
             proxy.set(routes, backends);
+            proxy.set_dead(dead);
         }
     }
 

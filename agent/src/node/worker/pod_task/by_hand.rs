@@ -98,6 +98,9 @@ fn refusal(port: &Value) -> Option<String> {
         false => TcpListener::bind((address, number)).err()?,
     };
     match error.kind() {
+        ErrorKind::AddrInUse if matches!(number, 80 | 443) => Some(format!(
+            "port {number} is in use by Ingresses ('skein agent --no-ingress' frees it) or by another program: 'ss -tlpn' there says which"
+        )),
         ErrorKind::AddrInUse => Some(format!(
             "port {number} is in use by a program of the machine: choose another one; 'ss -tulpn' there names the program"
         )),

@@ -39,6 +39,9 @@ use services::{Out, Services};
 pub const DNS: DnsAddresses =
     DnsAddresses { local: Ipv4Addr::new(10, 43, 0, 10), fallback: Ipv4Addr::new(10, 43, 0, 11) };
 
+/// What the uids of build steps begin with. They are no pods, and no policy selects them.
+pub const BUILD_STEP: &str = "build-";
+
 /// Attaching a pod failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FabricError {

@@ -86,6 +86,9 @@ fn pods_have_the_connections_that_their_policies_allow() {
         assert_eq!([inwards(), outwards()], expected, "{peers} {ports}");
     }
 
+    // A build is no pod.
+    sh(world, 0, &format!(r"printf 'FROM small:1\nRUN nc -w 5 {} 80 -e true' | skein build -", c.2));
+
     // A node port and the proxies come from the same addresses.
     let system =
         json!([{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}}]);

@@ -26,7 +26,10 @@ const NAME: &str = "build";
 
 /// Runs it to its end, and leaves nothing of it but the layer. Its thread may block.
 pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
-    let (cluster, uid) = (&host.cluster, PodUid::new(clock::uuid()).map_err(io::Error::other)?);
+    let (cluster, uid) = (
+        &host.cluster,
+        PodUid::new(format!("{}{}", fabric::BUILD_STEP, clock::uuid())).map_err(io::Error::other)?,
+    );
     let _locks = lock_caches(&cluster.config.data, &run)?;
     let layer = in_pod(host, &uid, run).await;
     cluster.fabric.detach(uid.as_str()).await;

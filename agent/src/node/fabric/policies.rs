@@ -125,7 +125,8 @@ impl Policies {
             all.namespaces.entry(&pod.namespace).or_insert((&Value::Null, Vec::new())).1.push(pod);
         }
         let by_uid: BTreeMap<&str, &Pod> = self.pods.all().map(|pod| (pod.uid.as_str(), pod)).collect();
-        let both = local.iter().flat_map(|pod| [(pod, Direction::Ingress), (pod, Direction::Egress)]);
+        let pods = local.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP));
+        let both = pods.flat_map(|pod| [(pod, Direction::Ingress), (pod, Direction::Egress)]);
         let filters = both.filter_map(|(local, direction)| {
             // One that was deleted by force is about to end, and no freer for that.
             let allowed = by_uid

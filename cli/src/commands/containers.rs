@@ -95,8 +95,7 @@ async fn each(
     let one = async |word: &String| {
         act(pods::found(client, &named.namespace, word).await?).await.map(|()| word.clone())
     };
-    let (mut all, mut failures) =
-        (stream::iter(&named.containers).map(|word| one(word)).buffered(at_once), Vec::new());
+    let (mut all, mut failures) = (stream::iter(&named.containers).map(&one).buffered(at_once), Vec::new());
     while let Some(done) = all.next().await {
         match done {
             Ok(word) => println!("{word}"),

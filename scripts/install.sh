@@ -1,25 +1,62 @@
 #!/usr/bin/env bash
-# Installs a skein binary and its systemd unit on this machine and starts the agent.
+# Installs skein on this machine and starts the agent: the package by apt, anything else below /usr/local.
 #
-#   scripts/install.sh BINARY UNIT [ADDRESS]
+#   install.sh FILE.deb|FILE.tar.gz [ADDRESS]     checked against a SHA256SUMS that lies beside it
+#   install.sh BINARY UNIT [ADDRESS]
 #
 # ADDRESS is this machine's towards the others, where it has several. May be run again: the agent is restarted with the
 # new binary, containers go on.
 set -euo pipefail
+export DEBIAN_FRONTEND=noninteractive
 
-[ $# -ge 2 ] || { echo "usage: install.sh BINARY UNIT [ADDRESS]" >&2; exit 2; }
-binary=$1 unit=$2 address=${3:-}
+fail() { echo "install.sh: $*" >&2; exit 1; }
+write_flags() { if [ -n "$address" ]; then echo "SKEIN_FLAGS=--address $address" >/etc/default/skein; fi; }
+
+file=${1:-} unit=
+case $#:$file in
+    [12]:*.deb | [12]:*.tar.gz) address=${2:-} ;;
+    [23]:*) unit=$2 address=${3:-} ;;
+    *) echo "usage: install.sh FILE.deb|FILE.tar.gz [ADDRESS], or install.sh BINARY UNIT [ADDRESS]" >&2; exit 2 ;;
+esac
+[ -f "$file" ] || fail "there is no file $file"
+[ -z "$unit" ] || grep -qs '^\[Service\]' "$unit" || fail "$unit is no systemd unit"
+byte='(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])'
+[[ -z $address || $address =~ ^($byte\.){3}$byte( |$) || $address = *:*:* ]] || fail "$address is no IP address"
+sums=$(dirname "$file")/SHA256SUMS
+if [ -z "$unit" ] && [ -f "$sums" ]; then
+    grep -q "^$(sha256sum <"$file" | cut -d' ' -f1) " "$sums" || fail "$file is damaged, or $sums is of another build: copy both again"
+fi
+[ "$(id -u)" = 0 ] || fail "needs root"
+[ -d /run/systemd/system ] || fail "systemd does not run here: start 'skein agent' by this machine's own means"
 
 if ! command -v nft >/dev/null; then
-    export DEBIAN_FRONTEND=noninteractive
+    command -v apt-get >/dev/null || fail "install nftables first: skein needs the program nft"
     apt-get update -q >/dev/null
     apt-get install -q -y --no-install-recommends nftables >/dev/null
 fi
+
+if [[ $file = *.deb ]]; then
+    command -v apt-get >/dev/null || fail "this machine has no apt: take the tarball"
+    [ "$(dpkg-deb --field "$file" Package)" = skein ] || fail "$file is not skein's package"
+    write_flags
+    apt-get install -q -y --reinstall "$(realpath "$file")"
+    exec /usr/bin/skein version
+fi
+
+[ "$(dpkg-query -W -f='${db:Status-Status}' skein 2>/dev/null)" != installed ] || fail "skein is installed as a package here: take the .deb"
 # Beside the old file, then over it: the old one may be running.
-install -m 0755 "$binary" /usr/local/bin/.skein.new
-mv /usr/local/bin/.skein.new /usr/local/bin/skein
+new=$(mktemp -d /usr/local/bin/.skein.XXXXXX)
+trap 'rm -rf "$new"' EXIT
+if [ -n "$unit" ]; then
+    install -m 0755 "$file" "$new/skein"
+else
+    tar -xzf "$file" -C "$new" --strip-components=1 --wildcards '*/skein' '*/skein.service' || fail "$file is not skein's tarball"
+    unit=$new/skein.service
+fi
+"$new/skein" version || fail "$file has no skein that runs on this machine"
+mv "$new/skein" /usr/local/bin/skein
 install -m 0644 "$unit" /etc/systemd/system/skein.service
-if [ -n "$address" ]; then echo "SKEIN_FLAGS=--address $address" >/etc/default/skein; fi
+write_flags
 # Releases without these commands are installed all the same.
 if /usr/local/bin/skein man /usr/local/share/man/man1 &>/dev/null; then
     echo 'source <(skein completion bash)' | install -D -m 0644 /dev/stdin /usr/local/share/bash-completion/completions/skein
@@ -27,4 +64,5 @@ fi
 systemctl daemon-reload
 systemctl enable --quiet skein
 systemctl restart skein
-/usr/local/bin/skein version
+# The next command may be `skein init`.
+timeout 15 sh -c 'until [ -S /run/skein/agent.sock ]; do sleep 0.1; done' || echo "install.sh: the agent does not listen yet: see 'journalctl -u skein'" >&2

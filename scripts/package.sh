@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Packs what `make release` makes (or SKEIN_BIN) into target/dist: a .deb, a tarball, install.sh and their SHA256SUMS.
+# Arguments are cargo-deb's: --fast compresses less.
+set -euo pipefail
+binary=${SKEIN_BIN:+$(realpath -m "$SKEIN_BIN")}
+cd "$(dirname "$0")/.."
+# shellcheck disable=SC1091
+. .cache/env
+
+[ -n "$binary" ] || { scripts/release.sh; binary=target/dist/skein; }
+version=$("$binary" --version | sed -n 's/^skein //p') || true
+[ -n "$version" ] || { echo "package: $binary is no skein that runs here" >&2; exit 1; }
+if ldd "$binary" 2>/dev/null | grep '=>' >/dev/null; then echo "package: $binary is not static, and the package does not ask for its libraries" >&2; fi
+# With the commit's time, so that apt takes a later build of one version for an upgrade.
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH
+version+=-$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S)
+name=skein_${version}_$(dpkg --print-architecture)
+
+stage=.cache/package
+rm -rf $stage target/dist/skein_*
+mkdir -p $stage target/dist
+install -m 0755 "$binary" $stage/skein
+sed 's|/usr/local/bin/|/usr/bin/|' packaging/skein.service >$stage/skein.service
+$stage/skein man $stage/man >/dev/null
+gzip -9n $stage/man/*
+# Asked for when they are used: they stay right when `skein upgrade` replaces the binary.
+echo 'source <(skein completion bash)' >$stage/bash
+echo 'skein completion fish | source' >$stage/fish
+# shellcheck disable=SC2016
+printf '#compdef skein\nsource <(skein completion zsh) && $_comps[skein] "$@"\n' >$stage/zsh
+cargo deb -p cli --locked --no-build --no-strip --deb-version "$version" --output "target/dist/$name.deb" "$@" >/dev/null
+
+tar -czf "target/dist/$name.tar.gz" --owner=0 --group=0 --sort=name --mtime="@$SOURCE_DATE_EPOCH" --transform "s|^|$name/|" \
+    LICENSE examples -C "$PWD/$stage" skein -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
+cp scripts/install.sh target/dist/
+(cd target/dist && sha256sum "$name".* install.sh >SHA256SUMS)
+echo "package: target/dist/$name.deb and .tar.gz, install.sh, SHA256SUMS"

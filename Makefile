@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint fmt bench bench-store release sim sim-long sim-planted sim-speed chaos-store fuzz leaks vm clients
+.PHONY: help demo test lint fmt bench bench-store release package box sim sim-long sim-planted sim-speed chaos-store fuzz leaks vm clients
 
 # Handed to demo, bench and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -89,10 +89,14 @@ leaks: ## so many pods come and go, under an agent and without one, and nothing 
 	@scripts/setup.sh test
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## what only whole machines show, in up to three of QEMU's: shutdowns, pulled plugs, memory that ends (needs root; ARGS: memory swap unit network shutdown plug reset)
-	@scripts/setup.sh vm
-	@scripts/release.sh
+vm: ## what only whole machines show, in up to three of QEMU's: the package, shutdowns, pulled plugs, memory that ends (needs root; ARGS: takeover removal example memory swap unit network shutdown plug reset)
+	@scripts/setup.sh vm package
+	@scripts/package.sh
 	@testbed/vm/checks.sh $(ARGS)
+
+box: package ## the package, and a box for `vagrant up` with libvirt (needs root)
+	@scripts/setup.sh vm
+	@testbed/vm/box.sh
 
 clients: ## what kubectl, Python's kubernetes and kr8s, and Rust's kube can do with a cluster (needs root; ARGS: commands, as in its table)
 	@scripts/setup.sh clients
@@ -102,3 +106,7 @@ clients: ## what kubectl, Python's kubernetes and kr8s, and Rust's kube can do w
 release: ## one static stripped binary: target/dist/skein
 	@scripts/setup.sh
 	@scripts/release.sh
+
+package: ## a .deb, a tarball, install.sh and their checksums in target/dist (SKEIN_BIN=FILE: of that binary)
+	@scripts/setup.sh package
+	@scripts/package.sh

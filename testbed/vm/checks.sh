@@ -1,17 +1,22 @@
 #!/usr/bin/env bash
-# What only whole machines show: memory that ends, swap, units that are stopped, reboots, pulled plugs, firewalls that are reloaded.
+# What only whole machines show: the package, memory that ends, swap, units that are stopped, reboots, pulled plugs, firewalls that are reloaded.
 # One line for each check; fails if one fails. Machines and their network are gone afterwards, also when it is interrupted.
 #
-#   testbed/vm/checks.sh [CHECK…]     all of them, or some: see the list at the end
+#   testbed/vm/checks.sh [CHECK…]     all of them, or some: see the list below
 #
-# As root. Wants what `scripts/setup.sh vm` installs, and target/dist/skein (or SKEIN_BIN). PATIENCE=3 makes every limit three times
+# As root. Wants what `scripts/setup.sh vm` installs, and what `make package` makes. PATIENCE=3 makes every limit three times
 # as long, for a host that is busy with other things.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-binary=${SKEIN_BIN:-target/dist/skein}
+# In this order: each goes on with what the ones before have left. vm2 is a stranger afterwards.
+checks=(takeover removal example memory swap unit network shutdown plug reset)
+for check in "$@"; do
+    [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
+done
+if [ $# -gt 0 ]; then checks=("$@"); fi
+[ -f target/dist/SHA256SUMS ] || { echo "vm: there is no package: 'make package' makes it" >&2; exit 1; }
 cache=$PWD/.cache/vm
 work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
-mkdir -p "$cache"
 . testbed/vm/machines.sh
 trap 'switch_off; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
@@ -25,7 +30,7 @@ busybox_image() {
     local root=$work/image layer digest
     mkdir -p "$root/bin" "$root/www" "$work/archive"
     cp /bin/busybox "$root/bin/"
-    for applet in sh sleep tail httpd trap cat; do ln -sf busybox "$root/bin/$applet"; done
+    for applet in sh sleep tail httpd trap cat hostname; do ln -sf busybox "$root/bin/$applet"; done
     echo here >"$root/www/index.html"
     layer=$work/archive/layer.tar
     tar -C "$root" -cf "$layer" .
@@ -37,21 +42,21 @@ busybox_image() {
 }
 
 install_on() {
-    install -m 0755 "$binary" "$work/skein"
-    for file in "$work/skein" packaging/skein.service scripts/install.sh; do give "$1" "$file"; done
-    on "$1" "bash install.sh skein skein.service $(address "$1")" >/dev/null
+    give "$1" target/dist/skein_*.deb
+    quietly "$1" 'apt-get install -y ./skein_*.deb'
 }
+# As `on`; what the command says is shown only if it fails.
+quietly() { on "$@" </dev/null >"$work/said" 2>&1 || { cat "$work/said"; return 1; }; }
 
 cluster() {
     local join
-    busybox_image
     for n in 1 2; do power_on $n; install_on $n; done
-    within 30 "the agent listens" on 1 test -S /run/skein/agent.sock
     join=$(on 1 skein init | grep -o 'skein join .*')
     give 1 "$work/busybox.tar"
     on 1 skein image load busybox.tar >/dev/null
     within 60 "vm2 joins" on 2 "$join" >/dev/null 2>&1
     within 60 "both are ready" on 1 '[ "$(skein get nodes | grep -c " Ready ")" = 2 ]'
+    ok "install: apt, init and join on fresh machines"
 }
 
 # pod NAME NODE COMMAND [FURTHER FIELDS OF THE SPEC [OF THE CONTAINER]]: JSON is YAML
@@ -88,6 +93,64 @@ YAML
     within 60 "the service answers" answers 1
 }
 answers() { [ "$(ip netns exec "$net" curl -s -m 1 "http://$(address "$1"):30080")" = here ]; }
+
+# The README's commands. No registry can be reached from here.
+check_example() {
+    on 1 skein tag busybox:1 "$(sed -n 's/^FROM //p' examples/hello/Dockerfile)"
+    quietly 1 "set -e; $(sed -n '/^cd .*examples\/hello/,/^curl/p' README.md)"
+    expect "example: the page" "$(grep -o 'hello from hello' "$work/said")" "hello from hello"
+    quietly 1 skein delete -f /usr/share/skein/examples/hello/hello.yaml
+}
+
+# vm3, fresh, is installed by the given command and becomes a cluster of its own with one container.
+alone() {
+    pull_the_plug 3
+    rm -f "$work/3.disk"
+    power_on 3
+    for file in target/dist/{skein_*,install.sh,SHA256SUMS} "$work/busybox.tar"; do give 3 "$file"; done
+    quietly 3 "$1 && skein init && skein image load busybox.tar && skein run -d --name stays busybox:1 sleep 1000000"
+    within 30 "the container runs" sleeper >/dev/null
+}
+sleeper() { on 3 'pgrep -xf "sleep 1000000"'; }
+
+check_takeover() {
+    local before
+    alone "tar -xzf skein_*.tar.gz --strip-components=1 && ./install.sh skein skein.service $(address 3)"
+    before=$(sleeper)
+    # step WHAT COMMAND FILE. An agent that was not restarted runs from a "(deleted)" one.
+    step() {
+        quietly 3 "$2"
+        within 30 "the container is found again" on 3 skein exec stays sleep 0 2>/dev/null
+        expect "takeover: container, binary and flags after $1" \
+            "$(sleeper) $(on 3 'cd /proc/$(systemctl show -P MainPID skein); echo $(readlink exe) $(cut -d "" -f3- cmdline | tr "\0" " ")')" \
+            "$before $3 --address $(address 3)"
+    }
+    step "the tarball" './install.sh skein_*.tar.gz' /usr/local/bin/skein
+    step "the package" 'apt-get install -y ./skein_*.deb' /usr/bin/skein
+    expect "takeover: files of install.sh" "$(on 3 'find /usr/local /etc/systemd -type f -name "*skein*"')" ""
+    expect "takeover: started at boot" "$(on 3 readlink -e /etc/systemd/system/multi-user.target.wants/skein.service)" /usr/lib/systemd/system/skein.service
+    dpkg-deb --raw-extract target/dist/skein_*.deb "$work/later"
+    sed -i '/^Version:/s/$/+1/' "$work/later/DEBIAN/control"
+    dpkg-deb -Znone --build "$work/later" >/dev/null
+    give 3 "$work/later.deb"
+    step "a later package" 'apt-get install -y ./later.deb' /usr/bin/skein
+    pull_the_plug 3
+}
+
+check_removal() {
+    local before
+    alone 'bash install.sh skein_*.deb'
+    before=$(sleeper)
+    expect "removal: a member refuses" "$(on 3 'apt-get purge -y skein 2>&1' | grep -o 'nothing was removed')" "nothing was removed"
+    expect "removal: its container and agent" "$(sleeper) $(on 3 systemctl is-active skein)" "$before active"
+    quietly 3 'mkdir -p /var/lib/skein/backups && skein cluster backup /var/lib/skein/backups/last && systemctl stop skein && skein node reset --yes'
+    quietly 3 'systemctl start skein && apt-get remove -y skein'
+    expect "removal: traces after a reset" "$(traces 3)" ""
+    quietly 3 'apt-get purge -y skein'
+    expect "removal: files after a purge" "$(on 3 'find /etc /usr -name "*skein*"; find /var/lib/skein -type f ! -empty ! -path "*/backups/*"; ls /var/lib/skein/backups/last')" /var/lib/skein/backups/last
+    pull_the_plug 3
+}
+traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
 
 check_memory() {
     pod least vm1 'exec sleep 1000000'
@@ -169,17 +232,14 @@ check_plug() {
 
 check_reset() {
     on 2 'systemctl stop skein; skein node reset --yes' >/dev/null
-    expect "reset: traces" "$(on 2 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true)" ""
+    expect "reset: traces" "$(traces 2)" ""
 }
 
-# In this order: each goes on with what the ones before have left. The last machine is a stranger afterwards.
-checks=(memory swap unit network shutdown plug reset)
-if [ $# -gt 0 ]; then checks=("$@"); fi
-image
+testbed/vm/image.sh
+busybox_image
 switch_on
-cluster
-web
 for check in "${checks[@]}"; do
+    if [[ $check != takeover && $check != removal ]] && ! is_on 1; then cluster; web; fi
     # A shell of its own, and not as a condition: what goes wrong unforeseen ends the check, not the others.
     set +e
     (set -e; "check_$check")

@@ -1,36 +1,9 @@
 # Real machines for checks.sh, which reads this file: Debian with systemd and cgroup v2, emulated by QEMU, on a switch in a
-# network namespace of its own. Wants $cache (what is kept between runs) and $work (what is removed after one).
+# network namespace of its own. Wants $cache (what image.sh has made) and $work (what is removed after one).
 # shellcheck shell=bash disable=SC2154
 
 net=skein-vm-$$
 address() { echo "192.0.2.1$1"; }
-
-# The disk that all machines begin with, made again when this file has changed.
-image() {
-    if [ "$cache/disk" -nt "${BASH_SOURCE[0]}" ]; then return 0; fi
-    local root=$work/root n
-    echo "vm: making the machines' disk, this takes minutes"
-    debootstrap --variant=minbase --include=systemd,systemd-sysv,dbus,udev,procps,iproute2,nftables,openssh-server,initramfs-tools,linux-image-cloud-amd64 \
-        "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$root" >"$work/debootstrap.log" || { tail "$work/debootstrap.log"; return 1; }
-    rm -f "$cache/key" "$root"/var/cache/apt/archives/*.deb
-    ssh-keygen -q -t ed25519 -N '' -f "$cache/key"
-    install -D -m 0600 "$cache/key.pub" "$root/root/.ssh/authorized_keys"
-    echo 'LABEL=root / ext4 defaults 0 1' >"$root/etc/fstab"
-    # Machines are told apart by what QEMU gives them: equal machine ids would give equal hardware addresses to their overlays.
-    : >"$root/etc/machine-id"
-    rm -f "$root/var/lib/dbus/machine-id"
-    for n in 1 2 3; do
-        printf '[Match]\nMACAddress=52:54:00:00:02:1%s\n[Network]\nAddress=%s/24\n' "$n" "$(address "$n")" >"$root/etc/systemd/network/$n.network"
-    done
-    mkdir -p "$root/var/log/journal"
-    systemctl --root="$root" --quiet enable systemd-networkd
-    cp "$root"/boot/vmlinuz-* "$cache/kernel"
-    cp "$root"/boot/initrd.img-* "$cache/initrd"
-    truncate -s 4G "$work/disk"
-    mkfs.ext4 -q -L root -d "$root" "$work/disk"
-    rm -rf "$root"
-    mv "$work/disk" "$cache/disk"
-}
 
 switch_on() {
     ip netns add "$net"

@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # In this order: each goes on with what the ones before have left. vm2 is a stranger afterwards.
-checks=(takeover removal example memory swap unit network shutdown plug reset)
+checks=(upgrade takeover removal example memory swap unit network shutdown plug reset)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -152,6 +152,39 @@ check_removal() {
 }
 traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
 
+# Three fresh machines of the first release get today's binary.
+check_upgrade() {
+    local release=1b41fc6 join before n
+    scripts/released.sh $release
+    strip -o "$work/old" .cache/released/$release/skein
+    git archive $release scripts/install.sh packaging/skein.service | tar -x -C "$work" --strip-components=1
+    for n in 1 2 3; do
+        pull_the_plug $n
+        rm -f "$work/$n.disk"
+        (
+            power_on $n
+            for file in old install.sh skein.service busybox.tar; do give $n "$work/$file"; done
+            quietly $n "bash install.sh old skein.service $(address $n)"
+            within 30 "the agent listens" on $n test -S /run/skein/agent.sock
+        ) &
+    done
+    wait
+    give 1 target/dist/skein_*.tar.gz
+    join=$(on 1 'tar -xzf skein_*.tar.gz --strip-components=1 && skein init && skein image load busybox.tar' | grep -o 'skein join .*')
+    for n in 2 3; do quietly $n "$join"; done
+    for n in 1 2 3; do pod stays$n vm$n 'exec sleep 1000000'; started stays$n 90; done
+    each() { for n in 1 2 3; do on $n "$1"; done | xargs; }
+    before=$(each 'pgrep -xf "sleep 1000000"')
+    quietly 1 './skein upgrade ./skein --timeout 120'
+    expect "upgrade: containers" "$(each 'pgrep -xf "sleep 1000000"')" "$before"
+    expect "upgrade: agents' binaries" "$(each 'stat -Lc %s /proc/$(systemctl show -P MainPID skein)/exe')" "$(on 1 stat -c %s skein skein skein | xargs)"
+    on 1 'cat >bad && chmod +x bad' <<<$'#!/bin/sh\n[ $1 = version ] && echo skein 9'
+    expect "upgrade: a bad binary" "$(on 1 'skein upgrade bad --timeout 5 2>&1' | grep -o 'the old one is back')" "the old one is back"
+    expect "upgrade: containers after that" "$(each 'pgrep -xf "sleep 1000000"')" "$before"
+    expect "upgrade: what doctor finds" "$(on 1 skein doctor | grep -c ' ok  *\(way\|modules\|cgroups\)')" 12
+    for n in 1 2 3; do pull_the_plug $n; rm "$work/$n.disk"; done
+}
+
 check_memory() {
     pod least vm1 'exec sleep 1000000'
     pod most vm1 'exec sleep 1000000' '' 'resources: {limits: {cpu: 100m, memory: 32Mi}}'
@@ -239,7 +272,7 @@ testbed/vm/image.sh
 busybox_image
 switch_on
 for check in "${checks[@]}"; do
-    if [[ $check != takeover && $check != removal ]] && ! is_on 1; then cluster; web; fi
+    if [[ $check != upgrade && $check != takeover && $check != removal ]] && ! is_on 1; then cluster; web; fi
     # A shell of its own, and not as a condition: what goes wrong unforeseen ends the check, not the others.
     set +e
     (set -e; "check_$check")

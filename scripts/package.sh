@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Packs what `make release` makes (or SKEIN_BIN) into target/dist: a .deb, a tarball, install.sh and their SHA256SUMS.
-# Arguments are cargo-deb's: --fast compresses less.
 set -euo pipefail
 binary=${SKEIN_BIN:+$(realpath -m "$SKEIN_BIN")}
 cd "$(dirname "$0")/.."
@@ -18,7 +17,7 @@ version+=-$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S)
 name=skein_${version}_$(dpkg --print-architecture)
 
 stage=.cache/package
-rm -rf $stage target/dist/skein_*
+rm -rf $stage target/dist/skein_* target/dist/SHA256SUMS
 mkdir -p $stage target/dist
 install -m 0755 "$binary" $stage/skein
 sed 's|/usr/local/bin/|/usr/bin/|' packaging/skein.service >$stage/skein.service
@@ -29,7 +28,7 @@ echo 'source <(skein completion bash)' >$stage/bash
 echo 'skein completion fish | source' >$stage/fish
 # shellcheck disable=SC2016
 printf '#compdef skein\nsource <(skein completion zsh) && $_comps[skein] "$@"\n' >$stage/zsh
-cargo deb -p cli --locked --no-build --no-strip --deb-version "$version" --output "target/dist/$name.deb" "$@" >/dev/null
+cargo deb -p cli --locked --no-build --no-strip --fast --deb-version "$version" --output "target/dist/$name.deb" >/dev/null
 
 tar -czf "target/dist/$name.tar.gz" --owner=0 --group=0 --sort=name --mtime="@$SOURCE_DATE_EPOCH" --transform "s|^|$name/|" \
     LICENSE examples -C "$PWD/$stage" skein -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh

@@ -172,6 +172,7 @@ a_while! {
     image_configs_survive_changes: "image-config",
     image_archives_survive_changes: "image-archive",
     image_layers_survive_changes: "image-layer",
+    dockerfiles_survive_changes: "dockerfile",
 }
 
 #[test]
@@ -220,6 +221,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
 /// Files that hand bytes to a decoder of others (serde, bincode, foca), how often, and the target that reaches it, or why it needs none. What the store
 /// holds (`entry.value()`) was checked before it was written, and is not counted.
 const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
+    ("agent/src/doctor.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
     ("agent/src/keyring.rs", 1, Err("what was sealed to this member's key")),
     ("agent/src/keyring/data_keys.rs", 1, Err("derived JSON of a proven member that opens the keyring")),
     ("agent/src/keyring/keeper.rs", 1, Err("this machine's own file")),
@@ -227,6 +229,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/members/membership.rs", 2, Ok("gossip-packet")),
     ("agent/src/mesh/requests.rs", 1, Err("derived JSON of a proven member, compared with its record")),
     ("agent/src/mesh/wire.rs", 1, Ok("mesh-request")),
+    ("agent/src/node/build/commit.rs", 1, Err("derived JSON of a proven member")),
     (
         "agent/src/node/images/pulls.rs",
         3,
@@ -239,6 +242,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/recovery/claim.rs", 1, Err("this machine's own file")),
     ("agent/src/recovery/survey.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
     ("agent/src/server/pod_streams/channels.rs", 1, Err("derived JSON of two numbers, from administrators")),
+    ("agent/src/server/skein_api/build.rs", 1, Err("derived JSON, from administrators")),
     ("agent/src/server/skein_api/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/src/server/skein_api/upkeep.rs", 1, Err("any JSON, from administrators")),
     ("agent/src/server/skein_api/users.rs", 1, Err("derived JSON, from administrators")),
@@ -247,6 +251,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("api/src/object.rs", 1, Err("objects that admission has written")),
     ("api/src/validate/data.rs", 1, Err("any JSON, from administrators; only whether it is some")),
     ("control/src/scheduler/neighbours.rs", 1, Err("rules of pods that admission has written")),
+    ("images/src/build/draft.rs", 1, Err("derived JSON of a configuration that the store has taken")),
     ("images/src/config.rs", 1, Ok("image-config")),
     ("images/src/distribution/document.rs", 1, Ok("image-manifest")),
     ("images/src/files.rs", 1, Err("this machine's own records")),

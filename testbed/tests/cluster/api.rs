@@ -150,7 +150,11 @@ pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_
     let whole = ["-o", "/dev/null", "-w", status, "-H", "expect:", "--data-binary", "@/srv/large.json", MAPS];
     let next =
         ["--next", "-sS", "--unix-socket", "/run/skein/agent.sock", "-o", "/dev/null", "-w", status, MAPS];
-    assert_eq!(curl(world, &[&whole[..], &next].concat(), ""), "413 1;200 0;");
+    world.until("the body comes soon enough for that", || {
+        let said = curl(world, &[&whole[..], &next].concat(), "");
+        assert!(said.starts_with("413 1;200 "), "{said}");
+        said == "413 1;200 0;"
+    });
     // Asked first ("Expect: 100-continue"): refused before a byte of it is sent.
     let asked = ["-o", "/dev/null", "-w", "%{http_code} %{size_upload}", "-H", "expect: 100-continue"];
     let sent = ["--data-binary", "@/srv/large.json", MAPS];

@@ -137,11 +137,11 @@ fn names_are_found_while_the_own_agent_is_away(world: &World) {
     let agent = world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     assert!(agent.is_some() && world.host(1).agent_pid().unwrap().is_none());
     for _ in 0..3 {
-        assert_eq!(world.run(1, &within), "hello\n", "by the second address, from another machine");
+        assert_eq!(world.run(1, &within), "hello\n", "from another machine");
     }
     let own = ["nslookup", "web.default.svc.cluster.local", "10.43.0.10"];
     let own: Vec<&str> = enter.iter().chain(&["/bin/busybox", "timeout", "2"]).chain(&own).copied().collect();
-    assert!(!world.host(1).run(own.clone()).unwrap().success(), "the own agent's address is silent");
+    assert!(world.host(1).run(own.clone()).unwrap().success(), "another answers at the own agent's address");
     let log = || world.bed.logs("host2").unwrap();
     let is_about_dns = |line: &&str| line.contains("hickory") || line.contains("web.default.svc");
     assert_eq!(log().lines().find(is_about_dns), None, "queries leave no line");

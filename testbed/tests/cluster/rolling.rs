@@ -36,7 +36,7 @@ fn a_binary_goes_to_every_machine_and_a_bad_one_to_none() {
     let said = upgrade("/srv/good");
     assert!(said.contains("host2: upgraded\n") && said.ends_with("host1: upgraded\ncode 0\n"), "{said}");
     for host in [0, 1] {
-        let agent = "$(dirname $(grep -ls 'skein.[a]gent' /proc/[0-9]*/cmdline | head -1))";
+        let agent = "$(dirname $(grep -als 'skein.[a]gent' /proc/[0-9]*/cmdline | head -1))";
         assert_eq!(sh(world, host, &format!("tail -c 6 {agent}/exe; ls /srv/bin")), "newer\nskein\n");
     }
     assert!(containers() == before && !before[1].is_empty());

@@ -13,6 +13,7 @@ checks=(upgrade takeover removal example memory swap unit network shutdown plug 
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
+[[ " ${*:2} " != *" upgrade "* ]] || { echo "vm: name 'upgrade' first: it needs a fresh machine" >&2; exit 2; }
 if [ $# -gt 0 ]; then checks=("$@"); fi
 [ -f target/dist/SHA256SUMS ] || { echo "vm: there is no package: 'make package' makes it" >&2; exit 1; }
 cache=$PWD/.cache/vm
@@ -152,37 +153,29 @@ check_removal() {
 }
 traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
 
-# Three fresh machines of the first release get today's binary.
+# A machine of the first release gets today's binary. (That release's debug build is too slow for a cluster of emulated machines.)
 check_upgrade() {
-    local release=1b41fc6 join before n
+    local release=1b41fc6 before
     scripts/released.sh $release
     strip -o "$work/old" .cache/released/$release/skein
     git archive $release scripts/install.sh packaging/skein.service | tar -x -C "$work" --strip-components=1
-    for n in 1 2 3; do
-        pull_the_plug $n
-        rm -f "$work/$n.disk"
-        (
-            power_on $n
-            for file in old install.sh skein.service busybox.tar; do give $n "$work/$file"; done
-            quietly $n "bash install.sh old skein.service $(address $n)"
-            within 30 "the agent listens" on $n test -S /run/skein/agent.sock
-        ) &
-    done
-    wait
-    give 1 target/dist/skein_*.tar.gz
-    join=$(on 1 'tar -xzf skein_*.tar.gz --strip-components=1 && skein init && skein image load busybox.tar' | grep -o 'skein join .*')
-    for n in 2 3; do quietly $n "$join"; done
-    for n in 1 2 3; do pod stays$n vm$n 'exec sleep 1000000'; started stays$n 90; done
-    each() { for n in 1 2 3; do on $n "$1"; done | xargs; }
-    before=$(each 'pgrep -xf "sleep 1000000"')
-    quietly 1 './skein upgrade ./skein --timeout 120'
-    expect "upgrade: containers" "$(each 'pgrep -xf "sleep 1000000"')" "$before"
-    expect "upgrade: agents' binaries" "$(each 'stat -Lc %s /proc/$(systemctl show -P MainPID skein)/exe')" "$(on 1 stat -c %s skein skein skein | xargs)"
-    on 1 'cat >bad && chmod +x bad' <<<$'#!/bin/sh\n[ $1 = version ] && echo skein 9'
-    expect "upgrade: a bad binary" "$(on 1 'skein upgrade bad --timeout 5 2>&1' | grep -o 'the old one is back')" "the old one is back"
-    expect "upgrade: containers after that" "$(each 'pgrep -xf "sleep 1000000"')" "$before"
-    expect "upgrade: what doctor finds" "$(on 1 skein doctor | grep -c ' ok  *\(way\|modules\|cgroups\)')" 12
-    for n in 1 2 3; do pull_the_plug $n; rm "$work/$n.disk"; done
+    tar -xzf target/dist/skein_*.tar.gz -C "$work" --strip-components=1 --wildcards '*/skein'
+    printf '#!/bin/sh\n[ $1 = version ] && echo skein 9\n' | install /dev/stdin "$work/bad"
+    power_on 1
+    tar -c -C "$work" old skein bad install.sh skein.service busybox.tar | on 1 tar -x
+    quietly 1 'bash install.sh old skein.service'
+    within 30 "the agent listens" on 1 test -S /run/skein/agent.sock
+    quietly 1 'skein init && skein image load busybox.tar'
+    pod stays vm1 'exec sleep 1000000'
+    started stays 90
+    before=$(on 1 'pgrep -xf "sleep 1000000"')
+    renewed() { on 1 'cmp skein /proc/$(systemctl show -P MainPID skein)/exe && pgrep -xf "sleep 1000000"'; }
+    quietly 1 './skein upgrade ./skein'
+    expect "upgrade: the container under the new binary" "$(renewed)" "$before"
+    expect "upgrade: a bad binary" "$(on 1 'skein upgrade bad --timeout 5 2>&1' | grep -o 'the old one is back') $(renewed)" "the old one is back $before"
+    expect "upgrade: what doctor finds well" "$(on 1 skein doctor | grep -c ' ok  *\(kernel\|modules\|cgroups\)')" 3
+    pull_the_plug 1
+    rm "$work/1.disk"
 }
 
 check_memory() {

@@ -123,6 +123,7 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
         let counted: Vec<(u64, u64)> = counters.into_iter().map(|thread| thread.join().unwrap()).collect();
         (written, counted)
     });
+    world.until("the agent that is asked is back", || world.api(0).get(MAPS).is_ok());
     check_maps(&world, &written);
     let (sure, perhaps) = counted.iter().fold((0, 0), |sum, (a, b)| (sum.0 + a, sum.1 + b));
     let map = world.get(0, "configmap", "counter");

@@ -10,6 +10,7 @@ mod port;
 pub(crate) mod priority;
 mod refusals;
 pub(crate) mod requests;
+pub mod stand_in;
 mod sys;
 mod thread;
 mod timers;

@@ -89,7 +89,7 @@ enum Command {
     #[command(after_help = "Example: skein doctor 192.0.2.11")]
     Doctor(doctor::Doctor),
     /// Give all machines another binary, one after the other. Containers go on.
-    #[command(after_help = "Example: skein upgrade ./skein")]
+    #[command(after_help = "Example: skein upgrade skein_*.deb")]
     Upgrade(upgrade::Upgrade),
     /// Join tokens.
     #[command(subcommand)]

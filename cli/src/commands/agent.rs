@@ -52,6 +52,9 @@ pub struct Agent {
     /// How often, in seconds, the replicas' states are compared while this machine leads.
     #[arg(long, hide = true, default_value_t = ::agent::timing::COMPARE_STATES.as_secs())]
     compare_states_s: u64,
+    /// For 'skein upgrade': only answer pings for the agent with these flags, while it is away.
+    #[arg(long, hide = true)]
+    stand_in: bool,
     /// What is logged: error, warn, info, debug, or a filter such as info,agent=debug (hickory_server=info: every DNS query).
     #[arg(long, env = "SKEIN_LOG", default_value = "info")]
     log: String,
@@ -94,7 +97,12 @@ impl Agent {
             compare_states: Duration::from_secs(self.compare_states_s),
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(::agent::run(config))?;
+        if self.stand_in {
+            let ended = runtime.block_on(::agent::mesh::stand_in::run(&config.data));
+            ended.map_err(|error| CommandError::Usage(error.to_string()))?;
+        } else {
+            runtime.block_on(::agent::run(config))?;
+        }
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -3,7 +3,9 @@
 //! Decides the order, and when the next machine has its turn. The binary travels as an image, and a pod exchanges it (`upgrade/step.sh`):
 //! agents of every release can do both, and a pod outlives an agent that does not come up.
 
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+mod image;
+
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,7 +13,6 @@ use agent::clock;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
 use super::{CommandError, cluster, pods, state};
 use crate::client::{Client, escape};
@@ -19,7 +20,7 @@ use crate::client::{Client, escape};
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
 /// One name for all steps: two upgrades cannot take two machines at once.
 const POD: &str = "skein-upgrade";
-/// From this cluster version on, a machine whose agent is away does not count as dead.
+/// From this cluster version on, a machine whose agent is away does not count as dead. Before, it needs a stand-in.
 const KNOWS_AWAY: u64 = 4;
 /// Seconds for the image's way to a machine, and for the way back.
 const BESIDES_S: u64 = 180;
@@ -27,7 +28,7 @@ const LOOK: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct Upgrade {
-    /// The new binary.
+    /// The new binary, or the .deb or .tar.gz that holds it.
     file: PathBuf,
     /// Seconds that each agent has to come up, before its machine goes back.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
@@ -39,13 +40,19 @@ pub struct Upgrade {
 
 impl Upgrade {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let binary = self.binary()?;
-        let status =
-            whole(client).await.map_err(|why| CommandError::Usage(format!("nothing was upgraded: {why}")))?;
+        let binary = image::binary(&self.file)?;
+        let refused = |why| CommandError::Usage(format!("nothing was upgraded: {why}"));
+        make_way(client).await.map_err(refused)?;
+        let status = within(10, async || whole(client).await).await.map_err(refused)?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
         state::backup(client, &self.backups.join(format!("before-upgrade-{}", clock::wall().as_second())))
             .await?;
-        let (id, archive) = image(&binary)?;
+        // This command's own binary stands in, which is known to work.
+        let own = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
+        let own = own.filter(|own| *own != binary).map(|own| ("own", own));
+        let mut programs = vec![("skein", binary), ("step.sh", include_bytes!("upgrade/step.sh").into())];
+        programs.extend(own);
+        let (id, archive) = image::of(&programs)?;
         let image = format!("localhost/{POD}:{id:.12}");
         let path = format!("/skein/v1/images?name={}", escape(&image));
         client.ask(Method::POST, &path, "application/x-tar", archive).await?;
@@ -54,31 +61,10 @@ impl Upgrade {
         rolled
     }
 
-    fn binary(&self) -> Result<Vec<u8>, CommandError> {
-        let file = self
-            .file
-            .canonicalize()
-            .map_err(|cause| CommandError::File { path: self.file.clone(), cause })?;
-        let said = std::process::Command::new(&file).arg("version").output();
-        if !said.is_ok_and(|said| said.status.success() && said.stdout.starts_with(b"skein ")) {
-            let mode = if file.metadata()?.permissions().mode() & 0o111 == 0 {
-                ", and 'chmod +x' lets it run"
-            } else {
-                ""
-            };
-            return Err(CommandError::Usage(format!(
-                "{} is no skein binary that runs here: a release's tarball has one{mode}",
-                self.file.display()
-            )));
-        }
-        Ok(std::fs::read(file)?)
-    }
-
     async fn roll(&self, client: &Client, status: &Value, image: &str) -> Result<(), CommandError> {
-        // The leader last, for one election. An old leader would take the others for dead, and goes first.
-        let is_last = status["version"]["cluster"].as_u64() >= Some(KNOWS_AWAY);
+        // The leader last, for one election.
         let mut names: Vec<&str> = members(status).filter_map(|member| member["name"].as_str()).collect();
-        names.sort_by_key(|name| (status["leader"] == *name) == is_last);
+        names.sort_by_key(|name| status["leader"] == *name);
         for (done, name) in names.iter().enumerate() {
             let stopped = |why| {
                 CommandError::Usage(format!(
@@ -86,40 +72,22 @@ impl Upgrade {
                     names.len()
                 ))
             };
-            println!("{name}: {}", self.step(client, name, image).await.map_err(stopped)?);
+            eprintln!("Machine {} of {}, {name}…", done + 1, names.len());
+            let pod = self.pod(client, name, image, needs_stand_in(status));
+            println!("{name}: {}", self.step(client, &pod).await.map_err(stopped)?);
             within(self.timeout.max(30), async || whole(client).await).await.map_err(stopped)?;
+        }
+        if names.len() > 1 {
+            println!("All {} machines run the new binary.", names.len());
         }
         Ok(())
     }
 
     /// What the machine's pod has said.
-    async fn step(&self, client: &Client, machine: &str, image: &str) -> Result<String, String> {
+    async fn step(&self, client: &Client, pod: &Value) -> Result<String, String> {
         let path = &format!("{PODS}/{POD}");
-        let has_ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-        let remove = async || {
-            drop(
-                client
-                    .ask(
-                        Method::DELETE,
-                        &format!("{path}?gracePeriodSeconds=0"),
-                        "application/json",
-                        Vec::new(),
-                    )
-                    .await,
-            )
-        };
-        match client.get(path).await {
-            Ok(pod) if has_ended(&pod) => remove().await,
-            Ok(_) => {
-                return Err(format!(
-                    "an upgrade is under way; if not, 'skein delete pod -n kube-system {POD}'"
-                ));
-            }
-            Err(_) => {}
-        }
-        cluster::post(client, PODS, &self.pod(client, machine, image))
-            .await
-            .map_err(|error| error.to_string())?;
+        make_way(client).await?;
+        cluster::post(client, PODS, pod).await.map_err(|error| error.to_string())?;
         let ended =
             within(2 * self.timeout + BESIDES_S, async || match client.get(path).await {
                 Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
@@ -136,7 +104,7 @@ impl Upgrade {
         })
         .await;
         let said = said.map_or_else(|why| why, |said| String::from_utf8_lossy(&said).trim().into());
-        remove().await;
+        let _ = make_way(client).await;
         match pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str() {
             _ if pod["status"]["phase"] == "Succeeded" => Ok(said),
             message => Err(said + message.unwrap_or("")),
@@ -144,16 +112,16 @@ impl Upgrade {
     }
 
     /// It has the machine's programs, and no others.
-    fn pod(&self, client: &Client, machine: &str, image: &str) -> Value {
+    fn pod(&self, client: &Client, machine: &str, image: &str, has_stand_in: bool) -> Value {
         let names = ["usr", "bin", "lib", "lib64", "machine"];
         let volumes = names.map(
             |name| json!({"name": name, "hostPath": {"path": format!("/{}", name.replace("machine", ""))}}),
         );
         let mounts = names.map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
-        let line = r#"exec chroot /machine sh -c "`cat /step.sh`" step "$0" "$1" </skein 2>&1"#;
+        let line = r#"own=/own; [ -e $own ] || own=/skein; exec chroot /machine sh -c "`cat /step.sh`" step "$0" "$@" </skein 3<$own 2>&1"#;
         let container = json!({
             "name": "step", "image": image, "imagePullPolicy": "Never", "securityContext": {"privileged": true}, "volumeMounts": mounts,
-            "command": ["/bin/sh", "-c", line, client.socket.to_string_lossy(), self.timeout.to_string()],
+            "command": ["/bin/sh", "-c", line, client.socket.to_string_lossy(), self.timeout.to_string(), has_stand_in.to_string()],
         });
         let spec = json!({
             "nodeName": machine, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
@@ -161,6 +129,28 @@ impl Upgrade {
         });
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": spec})
     }
+}
+
+fn has_ended(pod: &Value) -> bool {
+    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+}
+
+/// Removes the pod of a step that is over.
+async fn make_way(client: &Client) -> Result<(), String> {
+    let Ok(pod) = client.get(&format!("{PODS}/{POD}")).await else { return Ok(()) };
+    if !has_ended(&pod) {
+        return Err(format!(
+            "{} is being upgraded, which ends by itself: try again then. If it does not end, 'skein delete pod -n kube-system {POD}'",
+            pod["spec"]["nodeName"].as_str().unwrap_or("a machine")
+        ));
+    }
+    let path = format!("{PODS}/{POD}?gracePeriodSeconds=0");
+    let _ = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
+    Ok(())
+}
+
+fn needs_stand_in(status: &Value) -> bool {
+    status["version"]["cluster"].as_u64() < Some(KNOWS_AWAY)
 }
 
 fn members(status: &Value) -> impl Iterator<Item = &Value> {
@@ -172,10 +162,12 @@ async fn whole(client: &Client) -> Result<Value, String> {
     client.get("/api/v1/namespaces/default").await.map_err(|error| error.to_string())?;
     let status = client.get("/skein/v1/cluster").await.map_err(|error| error.to_string())?;
     let unwell = members(&status).find(|member| member["state"] != "alive" || member["diskFull"] == true);
-    match unwell.and_then(|member| member["name"].as_str()) {
-        Some(name) => {
-            Err(format!("{name} is not well ('skein node ls'): mend it first, or 'skein node rm {name}'"))
+    match unwell.and_then(|member| member["name"].as_str().zip(member["state"].as_str())) {
+        Some((name, "alive")) => Err(format!("the disk of {name} is full: make room there")),
+        Some((name, "dead")) => {
+            Err(format!("{name} is dead: start it, or 'skein node rm {name}' if it is gone for good"))
         }
+        Some((name, _)) => Err(format!("the agent of {name} does not answer: 'skein doctor' there")),
         None if status["voters"].as_array().map(|voters| voters.len() as u64)
             < status["votersWanted"].as_u64() =>
         {
@@ -194,39 +186,4 @@ async fn within<T>(seconds: u64, look: impl AsyncFn() -> Result<T, String>) -> R
             found => return found,
         }
     }
-}
-
-/// The digest of an image with the binary and the script, and its OCI archive.
-fn image(binary: &[u8]) -> std::io::Result<(String, Vec<u8>)> {
-    let mut files = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
-    let mut id = String::new();
-    let mut blob = |kind: &str, bytes: Vec<u8>| {
-        id = format!("{:x}", Sha256::digest(&bytes));
-        let descriptor = json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{id}"), "size": bytes.len()});
-        files.push((format!("blobs/sha256/{id}"), bytes));
-        descriptor
-    };
-    let layer =
-        blob("layer.v1.tar", tar(&[("skein", binary), ("step.sh", include_bytes!("upgrade/step.sh"))])?);
-    let config = json!({"architecture": "amd64", "os": "linux", "config": {}, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
-    let config = blob("config.v1+json", config.to_string().into());
-    let manifest = blob(
-        "manifest.v1+json",
-        json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string().into(),
-    );
-    files
-        .push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string().into()));
-    Ok((id, tar(&files)?))
-}
-
-fn tar(files: &[(impl AsRef<std::path::Path>, impl AsRef<[u8]>)]) -> std::io::Result<Vec<u8>> {
-    let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
-    header.set_mode(0o644);
-    header.set_uid(0);
-    header.set_gid(0);
-    for (path, bytes) in files {
-        header.set_size(bytes.as_ref().len() as u64);
-        archive.append_data(&mut header, path, bytes.as_ref())?;
-    }
-    archive.into_inner()
 }

@@ -20,7 +20,7 @@ fn a_binary_goes_to_every_machine_and_a_bad_one_to_none() {
     sh(
         world,
         0,
-        r"cd /srv; printf '#!/bin/sh\n[ $1 = version ] && echo skein 9' > bad; { cat bin/skein; echo newer; } > good; chmod +x bad good",
+        r"cd /srv; printf '#!/bin/sh\n[ $1 = version ] && echo skein 9' > bad; { cat bin/skein; echo newer; } > good",
     );
     let upgrade = |words: &str| {
         let line = format!("skein upgrade {words} 2>&1; echo code $?");
@@ -34,7 +34,10 @@ fn a_binary_goes_to_every_machine_and_a_bad_one_to_none() {
     );
     world.until("both are well", || sh(world, 0, "skein node ls").matches("alive").count() == 2);
     let said = upgrade("/srv/good");
-    assert!(said.contains("host2: upgraded\n") && said.ends_with("host1: upgraded\ncode 0\n"), "{said}");
+    assert!(
+        said.ends_with("host2: upgraded\nMachine 2 of 2, host1…\nhost1: upgraded\nAll 2 machines run the new binary.\ncode 0\n"),
+        "{said}"
+    );
     for host in [0, 1] {
         let agent = "$(dirname $(grep -als 'skein.[a]gent' /proc/[0-9]*/cmdline | head -1))";
         assert_eq!(sh(world, host, &format!("tail -c 6 {agent}/exe; ls /srv/bin")), "newer\nskein\n");

@@ -267,6 +267,29 @@ fn machines_of_a_release_are_upgraded_one_by_one_and_no_pod_or_client_notices() 
     (0..HOSTS).for_each(|index| old_pod_ends_and_new_one_starts(&world, index, &pods_before));
 }
 
+#[test]
+fn a_stand_in_keeps_the_first_machine_alive_on_its_way_to_the_new_binary_and_back() {
+    let world = released();
+    start_pods(&world);
+    let (before, index) = (pods(&world, 0), (leader(&world) + 1) % HOSTS);
+    let _stand_in = world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap();
+    upgrade(&world, index, true);
+    write_through_all(&world, 0);
+    install(&world, index, OLD);
+    world.host(index).stop_agent(Signal::SIGKILL).unwrap();
+    until_vouched_for(&world, index);
+    start(&world, index);
+    world.until("the old agent is back", || world.status(index).as_ref().is_some_and(is_whole));
+    write_through_all(&world, 1);
+    assert_eq!(pods(&world, index), before);
+    world.until("its node port answers", || serves(&world, index));
+    let name = format!("on-{}", world.host(index).name());
+    world.run(index, &["skein", "delete", "pod", &name]);
+    world.until("it ends a pod", || world.get(index, "pod", &name).is_null());
+    world.apply(index, &pod_on(&world, index, "sleep 1000"));
+    world.until("and starts one", || world.phase(index, &name) == "Running");
+}
+
 fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[Value]) {
     let host = world.host(index);
     let old_binaries = host.ok(["sh", "-c", "readlink /proc/[0-9]*/exe | grep 'skein (deleted)'"]).unwrap();

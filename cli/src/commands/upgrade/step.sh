@@ -1,7 +1,7 @@
 # One machine's part of 'skein upgrade', run in its own root. The new binary comes on standard input.
-# Arguments: the agent's socket, and the seconds that an agent has to come up.
+# Arguments: the agent's socket, the seconds that an agent has to come up, and whether the binary in descriptor 3 stands in for it.
 set -eu
-socket=$1 limit=$2
+socket=$1 limit=$2 has_stand_in=$3
 export SYSTEMD_IGNORE_CHROOT=1
 
 fail() { echo "$*"; exit 1; }
@@ -22,6 +22,15 @@ comes_up() {
     done
 }
 
+# With the agent's own flags, a line each.
+stand_in() {
+    cd "/proc/$old/cwd"
+    set -f
+    IFS='
+'
+    exec /proc/self/fd/3 $(tr '\0' '\n' <"/proc/$old/cmdline" | sed 1d) --stand-in
+}
+
 old=$(agent)
 unattended="nothing would start its agent again: install it as the unit 'skein', or upgrade it by hand"
 [ -n "$old" ] || fail "$unattended"
@@ -39,13 +48,18 @@ fi
 
 file=$(readlink "/proc/$old/exe")
 file=${file% (deleted)}
-trap 'rm -f "$file.new" "$file.old"' EXIT
+trap 'rm -f "$file.new" "$file.old"; if kill "${stand_in:-}" 2>/dev/null; then wait; fi' EXIT
 cat >"$file.new"
 if cmp -s "$file.new" "/proc/$old/exe"; then echo "runs it already"; exit; fi
+if $has_stand_in; then
+    stand_in &
+    stand_in=$!
+fi
 cp "/proc/$old/exe" "$file.old"
 chmod 755 "$file.new" "$file.old"
 sync "$file.new" "$file.old"
 "$file.new" version >/dev/null || fail "the new binary does not run there; nothing was changed"
+! $has_stand_in || { sleep 1; kill -0 "$stand_in"; } || fail "nothing answers for the agent meanwhile; nothing was changed"
 mv "$file.new" "$file"
 restart
 if comes_up; then sync "${file%/*}"; echo upgraded; exit; fi

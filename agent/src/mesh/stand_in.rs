@@ -1,0 +1,76 @@
+//! Answers the members' pings while this machine's agent is restarted: voters of the first release take a second of silence for a death.
+//!
+//! Decides only when to dial. Members use a machine's newest connection, so an agent that comes up takes over by itself. It must not
+//! say anything else in the member's name, nor write to its disk.
+
+use std::error::Error;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use futures_util::future::join_all;
+use quinn::Endpoint;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::wire::{self, Datagram};
+use super::{Class, listening, tls};
+use crate::keyring::credential::Credential;
+use crate::keyring::pki::SERVER_NAME;
+use crate::members::Roster;
+use crate::members::identity::Identity;
+use crate::timing;
+
+/// Runs until SIGTERM.
+pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
+    let mut end = signal(SignalKind::terminate())?;
+    let identity = Identity::load(data)?.ok_or("this machine is no member")?;
+    let (roster, mut endpoint) = (Roster::default(), Endpoint::client(listening(0))?);
+    roster.replace(identity.known.clone());
+    let config = tls::client(&Credential::new(&identity)?, roster, Class::Control, identity.epoch)?;
+    endpoint.set_default_client_config(config);
+    let away = watch::Sender::new(false);
+    let others = identity.known.iter().filter(|member| member.id != identity.member.id);
+    let answers = join_all(others.map(|member| serve(&endpoint, member.address, away.subscribe())));
+    let looks = async {
+        while timeout(timing::RETRY_PAUSE, end.recv()).await.is_err() {
+            away.send_replace(!is_bound(identity.member.address.port()));
+        }
+    };
+    tokio::select! {
+        () = looks => {}
+        _ = answers, if identity.known.len() > 1 => {}
+    }
+    endpoint.close(0u32.into(), b"closing");
+    let _ = timeout(timing::MESH_GOODBYE, endpoint.wait_idle()).await;
+    Ok(())
+}
+
+/// Read, not tried: to bind the port might take it from an agent that starts.
+fn is_bound(port: u16) -> bool {
+    std::fs::read_to_string("/proc/net/udp").is_ok_and(|all| all.contains(&format!(": 00000000:{port:04X} ")))
+}
+
+/// Dials anew each time that an agent has ended, since that one's connection is the newer.
+async fn serve(endpoint: &Endpoint, member: SocketAddr, mut away: watch::Receiver<bool>) {
+    while away.wait_for(|away| *away).await.is_ok() {
+        let came_and_went = async {
+            let _ = away.wait_for(|away| !away).await;
+            let _ = away.wait_for(|away| *away).await;
+        };
+        tokio::select! {
+            _ = answer(endpoint, member) => sleep(timing::RETRY_PAUSE).await,
+            () = came_and_went => {}
+        }
+    }
+}
+
+/// Returns when the connection ends.
+async fn answer(endpoint: &Endpoint, member: SocketAddr) -> Result<(), Box<dyn Error>> {
+    let connection = endpoint.connect(member, SERVER_NAME)?.await?;
+    loop {
+        if let Ok(Datagram::Ping(number)) = wire::decode(&connection.read_datagram().await?) {
+            connection.send_datagram(wire::encode(&Datagram::Pong(number)).into())?;
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The new binary: out of the file that was named, into an image.
+//!
+//! Decides what counts as a binary of skein.
+
+use std::fs::Permissions;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use crate::commands::CommandError;
+
+/// The file itself, or the binary in a package or tarball.
+pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
+    let unreadable = |cause| CommandError::File { path: file.into(), cause };
+    let mut start = Vec::new();
+    std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut start)).map_err(unreadable)?;
+    let found = match start.as_slice() {
+        b"!<ar" => unpack(file, "dpkg-deb", "--fsys-tarfile")?,
+        [0x1f, 0x8b, ..] => unpack(file, "gzip", "-dc")?,
+        b"\x7fELF" | [b'#', b'!', ..] => Some(std::fs::read(file).map_err(unreadable)?),
+        _ => None,
+    };
+    match found {
+        Some(binary) if runs(&binary)? => Ok(binary),
+        _ => Err(CommandError::Usage(format!(
+            "{} is no skein binary that runs here, nor a whole .deb or .tar.gz with one: 'make package' makes them",
+            file.display()
+        ))),
+    }
+}
+
+/// With a program that writes a tar archive.
+fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, CommandError> {
+    let lacking = |_| CommandError::Usage(format!("this file needs {program}: name the binary itself"));
+    let unpacked = Command::new(program).args([flag, "--"]).arg(file).output().map_err(lacking)?;
+    let mut archive = tar::Archive::new(unpacked.stdout.as_slice());
+    let found = archive.entries()?.map_while(Result::ok).find(|entry| {
+        let is_program = entry.size() > 0 && entry.header().mode().is_ok_and(|mode| mode & 0o100 != 0);
+        is_program && entry.path().is_ok_and(|path| path.ends_with("skein"))
+    });
+    let Some(mut entry) = found.filter(|_| unpacked.status.success()) else { return Ok(None) };
+    let mut binary = Vec::new();
+    entry.read_to_end(&mut binary)?;
+    Ok(Some(binary))
+}
+
+/// Where temporary files may not run it passes: each machine tries it again.
+fn runs(binary: &[u8]) -> io::Result<bool> {
+    let mut copy = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempfile()?;
+    copy.write_all(binary)?;
+    let copy = copy.into_temp_path();
+    Ok(match Command::new(&copy).arg("version").output() {
+        Ok(said) => said.status.success() && said.stdout.starts_with(b"skein "),
+        Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+    })
+}
+
+/// The digest of an image with these programs, and its OCI archive.
+pub fn of(programs: &[(&str, Vec<u8>)]) -> io::Result<(String, Vec<u8>)> {
+    let mut files = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
+    let mut id = String::new();
+    let mut blob = |kind: &str, bytes: Vec<u8>| {
+        id = format!("{:x}", Sha256::digest(&bytes));
+        let descriptor = json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{id}"), "size": bytes.len()});
+        files.push((format!("blobs/sha256/{id}"), bytes));
+        descriptor
+    };
+    let layer = blob("layer.v1.tar", tar(programs)?);
+    let config = json!({"architecture": "amd64", "os": "linux", "config": {}, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
+    let config = blob("config.v1+json", config.to_string().into());
+    let manifest = blob(
+        "manifest.v1+json",
+        json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string().into(),
+    );
+    files
+        .push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string().into()));
+    Ok((id, tar(&files)?))
+}
+
+fn tar(files: &[(impl AsRef<Path>, impl AsRef<[u8]>)]) -> io::Result<Vec<u8>> {
+    let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    header.set_mode(0o755);
+    header.set_uid(0);
+    header.set_gid(0);
+    for (path, bytes) in files {
+        header.set_size(bytes.as_ref().len() as u64);
+        archive.append_data(&mut header, path, bytes.as_ref())?;
+    }
+    archive.into_inner()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_binary_is_found_in_whole_packages_and_tarballs_only() {
+        let directory = tempfile::tempdir().unwrap();
+        let script = r"set -e; umask 022; mkdir -p p/DEBIAN p/etc/skein p/usr/bin; echo flags >p/etc/skein/skein
+            printf '#!/bin/sh\necho skein 9' >bare; install bare p/usr/bin/skein; printf '#!/bin/sh\necho other' >other
+            printf 'Package: skein\nVersion: 9\nArchitecture: all\nMaintainer: us\nDescription: it\n' >p/DEBIAN/control
+            dpkg-deb --build p deb; tar -czf tarball p; tar -czf without p/etc
+            head -c -4 tarball >cut-tarball; head -c -40 deb >cut-deb; : >empty";
+        let made =
+            std::process::Command::new("sh").args(["-c", script]).current_dir(&directory).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        let found = |name| super::binary(&directory.path().join(name)).map_err(|error| error.to_string());
+        for name in ["bare", "deb", "tarball"] {
+            assert_eq!(found(name).unwrap(), b"#!/bin/sh\necho skein 9", "{name}");
+        }
+        for name in ["other", "without", "cut-tarball", "cut-deb", "empty", "/dev/zero"] {
+            assert!(found(name).unwrap_err().contains("is no skein binary"), "{name}");
+        }
+    }
+}

@@ -71,7 +71,7 @@ pub const DISK_FULL_KEPT: Duration = ms(5_000);
 pub const MESH_REQUEST: Duration = ms(2_000);
 /// How long a pod that is to end waits at most until no member's network sends it new connections.
 pub const LEAVE_SERVICES: Duration = ms(2_000);
-/// The same where the members cannot be asked, because some run an older binary.
+/// The same where the members cannot be asked, because some run an older binary or are suspected.
 pub const LEAVE_UNASKED: Duration = ms(500);
 /// How long the last connections that were sent to such a pod may take to be answered.
 pub const LEAVE_DRAIN: Duration = ms(100);

@@ -40,22 +40,27 @@ async fn out_everywhere(cluster: &MemberContext, pod: &Object) {
     tokio::time::sleep(timing::LEAVE_DRAIN).await;
 }
 
-/// Returns when the member's network follows this state of the store, or the member is suspected.
+/// As [`follows`]. A member that is suspected may be merely slow, and gets a fixed time.
 async fn taken_in(cluster: &MemberContext, member: NodeId, revision: Revision) {
+    let suspected = async {
+        let _ = cluster.suspects.clone().wait_for(|suspects| suspects.contains(&member)).await;
+        tokio::time::sleep(timing::LEAVE_UNASKED).await;
+    };
+    tokio::select! {
+        () = follows(cluster, member, revision) => {}
+        () = suspected => {}
+    }
+}
+
+/// Returns when the member's network follows this state of the store.
+pub async fn follows(cluster: &MemberContext, member: NodeId, revision: Revision) {
     if member == cluster.me() {
         let _ = cluster.fabric.taken.clone().wait_for(|taken| *taken >= revision).await;
         return;
     }
-    let asked = async {
-        let request = Request::NetworkFollows { revision: revision.0 };
-        while !matches!(cluster.mesh.request(member, request.clone()).await, Ok(Response::Done)) {
-            tokio::time::sleep(timing::RETRY_PAUSE).await;
-        }
-    };
-    let mut suspects = cluster.suspects.clone();
-    tokio::select! {
-        () = asked => {}
-        _ = suspects.wait_for(|suspects| suspects.contains(&member)) => {}
+    let request = Request::NetworkFollows { revision: revision.0 };
+    while !matches!(cluster.mesh.request(member, request.clone()).await, Ok(Response::Done)) {
+        tokio::time::sleep(timing::RETRY_PAUSE).await;
     }
 }
 

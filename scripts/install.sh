@@ -66,3 +66,6 @@ systemctl enable --quiet skein
 systemctl restart skein
 # The next command may be `skein init`.
 timeout 15 sh -c 'until [ -S /run/skein/agent.sock ]; do sleep 0.1; done' || echo "install.sh: the agent does not listen yet: see 'journalctl -u skein'" >&2
+if [[ $(/usr/local/bin/skein cluster status 2>&1) = *'not a member'* ]]; then
+    echo "The agent runs. Next: 'skein init' on the first machine, 'skein join' on the others"
+fi

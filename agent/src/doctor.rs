@@ -2,7 +2,7 @@
 //!
 //! Decides who looks at what. Everything is tried rather than read from settings, and nothing stays changed.
 
-pub mod machine;
+mod machine;
 mod peer;
 
 use std::time::Duration;
@@ -20,6 +20,9 @@ pub use peer::Peer;
 /// For a member's answer.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// For all members to have a newcomer in their overlay.
+const SETTLING: Duration = Duration::from_secs(15);
+
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
@@ -35,8 +38,18 @@ impl Finding {
     }
 }
 
+/// What a machine finds on which no member runs, and what there is to say of its agent.
+pub async fn alone(config: &crate::Config, agent: Result<String, String>) -> Vec<(String, Vec<Finding>)> {
+    let mut found = machine::examine(config).await;
+    found.extend([machine::own_ports(config), Finding::of("agent", agent)]);
+    vec![("this machine".into(), found)]
+}
+
 /// What every member finds. If this one has just joined, only of the ways to and from it.
 pub(crate) async fn everywhere(cluster: &MemberContext, has_joined: bool) -> Vec<(String, Vec<Finding>)> {
+    if has_joined {
+        let _ = tokio::time::timeout(SETTLING, settled(cluster)).await;
+    }
     let revision = cluster.store.linearizable().await.map_or(0, |view| view.revision().0);
     let newcomer = has_joined.then_some(cluster.me().0);
     let asked = members(cluster, has_joined).map(async |member| {
@@ -52,12 +65,26 @@ pub(crate) async fn everywhere(cluster: &MemberContext, has_joined: bool) -> Vec
             _ if has_joined => Vec::new(),
             _ => vec![Finding::of(
                 "agent",
-                Err("it does not answer, or is an older one: run 'skein doctor' there".into()),
+                Err("no answer: the machine is off or cut off, or its agent is stopped or an older one. 'skein doctor' there tells".into()),
             )],
         };
         (member.name, found)
     });
     join_all(asked).await
+}
+
+/// An overlay that is still being made looks like a closed port.
+async fn settled(cluster: &MemberContext) {
+    let view = loop {
+        match cluster.store.linearizable().await {
+            Some(view) => break view,
+            None => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
+        }
+    };
+    if view.version() >= raft_store::version::KERNELS_ASKED {
+        let follows = |member: Member| leaving::follows(cluster, member.node_id(), view.revision());
+        join_all(members(cluster, true).map(follows)).await;
+    }
 }
 
 /// What this member finds, once its network follows that state.
@@ -72,7 +99,7 @@ pub(crate) async fn here(cluster: &MemberContext, revision: u64, newcomer: Optio
     }));
     let mut found = match newcomer {
         None => machine::examine(&cluster.config).await,
-        Some(new) if new == me => vec![machine::firewall().await],
+        Some(new) if new == me => vec![machine::firewall(&cluster.config).await],
         Some(_) => Vec::new(),
     };
     found.extend(ways.await.into_iter().flatten());

@@ -180,6 +180,10 @@ pub fn has_full_disk(node: &Object) -> bool {
     is_true(node, DISK_PRESSURE).is_some_and(|condition| condition["reason"] == STORE_FULL)
 }
 
+pub fn is_blocked(node: &Object) -> bool {
+    is_true(node, NETWORK_BLOCKED).is_some()
+}
+
 /// The condition, where it is so.
 fn is_true<'a>(node: &'a Object, name: &str) -> Option<&'a Value> {
     let conditions = node.list("/status/conditions").iter();

@@ -84,7 +84,11 @@ pub async fn answer(cluster: Arc<MemberContext>, user: Option<User>, request: Re
 async fn route(cluster: &Arc<MemberContext>, user: Option<User>, request: Request<Incoming>) -> Reply {
     let path = request.uri().path().trim_end_matches('/').to_string();
     if let "/healthz" | "/livez" | "/readyz" = path.as_str() {
-        return Ok(http::plain(200, "ok"));
+        let mut answer = http::plain(200, "ok");
+        // Doctor compares clocks by it, and hyper's own date stands still after the clock was set back.
+        let now = crate::clock::wall().strftime("%a, %d %b %Y %T GMT").to_string();
+        answer.headers_mut().extend(now.parse().ok().map(|now| (hyper::header::DATE, now)));
+        return Ok(answer);
     }
     let Some(user) = user.filter(User::is_admin) else {
         return http::refuse(request, ApiError::Unauthorized).await;

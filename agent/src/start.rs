@@ -271,6 +271,10 @@ async fn tell(
     let name = body["name"].as_str().map(String::from);
     let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
     let told = match (method, path.as_str()) {
+        (Method::GET, "/skein/v1/doctor") => {
+            let waits = Ok("waits for 'skein init' or 'skein join'".into());
+            return Ok(json!(crate::doctor::alone(config, waits).await));
+        }
         (Method::POST, "/skein/v1/init") => SetupCommand::Init { name },
         (Method::POST, "/skein/v1/join") => {
             let token = Token::parse(body["token"].as_str().unwrap_or("")).map_err(|error| bad(&error))?;

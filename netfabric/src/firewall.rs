@@ -1,7 +1,9 @@
 //! Other programs' chains that drop our traffic: a drop anywhere beats an accept of ours.
 //!
 //! Decides, from nft's listing of all rules, which chains those are and which line helps. Must not change them; and
-//! must not cry wolf where a rule with our name in its comment lets us through.
+//! must not cry wolf where a rule for our interfaces, or with our name in its comment, lets us through.
+
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
@@ -13,6 +15,7 @@ use crate::table;
 /// What a rule's comment must contain for the chain to count as opened for us.
 const OPENED: &str = "skein";
 
+#[derive(Clone, Copy)]
 struct ForeignChain<'a> {
     family: &'a str,
     table: &'a str,
@@ -23,18 +26,43 @@ struct ForeignChain<'a> {
 
 /// One condition that names every blocking chain, or none.
 pub fn blocked(items: &[Value], desired: &Desired) -> Option<Condition> {
-    in_the_way(items, desired.networks.len()).map(Condition::NetworkBlocked)
+    in_the_way(items, desired.networks.len(), &[]).map(Condition::NetworkBlocked)
 }
 
-/// The same in words, for a machine with so many networks.
-pub fn in_the_way(items: &[Value], networks: usize) -> Option<String> {
-    let blocking: Vec<String> = items
-        .iter()
-        .filter_map(|item| foreign_chain(item.get("chain")?))
-        .filter(|chain| drops(chain, items, networks))
-        .map(|chain| describe(&chain))
-        .collect();
-    (!blocking.is_empty()).then(|| blocking.join("; "))
+/// The same in words, for a machine with so many networks. The line opens these ports too.
+///
+/// It is for the program that owns the rules: what nft puts among those is gone with that program's next start.
+pub fn in_the_way(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Option<String> {
+    let chains = items.iter().filter_map(|item| foreign_chain(item.get("chain")?));
+    let blocking: Vec<_> = chains.filter(|chain| drops(chain, items, networks)).collect();
+    let ports = [ports, &[(VXLAN_PORT, "udp")]].concat();
+    let each =
+        |before: &str| -> String { ports.iter().map(|(port, of)| format!("{before} {port}/{of}")).collect() };
+    let is_ufws = |chain| rules_of(chain, items).filter_map(target).any(|name| name.starts_with("ufw-"));
+    if blocking.iter().any(is_ufws) {
+        let links = "for on in skp+ skx+; do ufw allow in on $on; ufw route allow in on $on; ufw route allow out on $on; done";
+        return Some(format!(
+            "ufw drops the cluster's traffic; let it through with: {links}{}",
+            each("; ufw allow")
+        ));
+    }
+    if blocking.iter().any(|chain| chain.table == "firewalld") {
+        return Some(format!(
+            "firewalld drops the cluster's traffic; let it through with: firewall-cmd --permanent --zone trusted --add-interface skp+ \
+             --add-interface skx+; firewall-cmd --permanent{}; firewall-cmd --reload",
+            each(" --add-port")
+        ));
+    }
+    let names: Vec<_> = blocking.iter().map(|chain| format!("chain {}", place(chain))).collect();
+    let rules: Vec<_> = blocking.iter().flat_map(|chain| opening(chain, &ports)).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "{} drop{} the cluster's traffic; let it through, now and wherever the rules are loaded at boot, with: nft '{}'",
+            names.join(" and "),
+            if names.len() == 1 { "s" } else { "" },
+            rules.join("; ")
+        )
+    })
 }
 
 fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
@@ -52,14 +80,14 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
 }
 
 fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
-    let rules: Vec<&Value> =
-        items.iter().filter_map(|item| item.get("rule")).filter(|rule| belongs(rule, chain)).collect();
+    let rules: Vec<&Value> = rules_of(chain, items).collect();
+    let mut seen = BTreeSet::new();
     let is_ours = |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(OPENED));
     let say = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
     // Rules that name a range let one network through, those that name our interfaces all.
     let suffice = networks == 1 || say("skp*") || !say("prefix");
     for rule in &rules {
-        if is_ours(rule) && suffice {
+        if (is_ours(rule) && suffice) || opens(rule, chain, items, &mut seen) {
             return false;
         }
         match unconditional(rule) {
@@ -69,6 +97,36 @@ fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
         }
     }
     chain.policy == "drop"
+}
+
+/// Whether the rule lets pods' interfaces through, or one in the chains that it leads to. Each of those is looked at once.
+fn opens<'a>(
+    rule: &'a Value,
+    chain: &ForeignChain<'_>,
+    items: &'a [Value],
+    seen: &mut BTreeSet<&'a str>,
+) -> bool {
+    if parts(rule).any(|part| part["match"]["right"] == "skp*" && part["match"]["op"] == "==") {
+        return parts(rule).any(|part| part.get("accept").is_some())
+            || target(rule).is_some_and(|zone| zone.ends_with("_trusted"));
+    }
+    target(rule).filter(|name| seen.insert(name)).is_some_and(|name| {
+        let next = ForeignChain { name, ..*chain };
+        rules_of(&next, items).any(|rule| opens(rule, &next, items, seen))
+    })
+}
+
+fn parts(rule: &Value) -> impl Iterator<Item = &Value> {
+    rule["expr"].as_array().into_iter().flatten()
+}
+
+/// The chain that a rule jumps or goes to.
+fn target(rule: &Value) -> Option<&str> {
+    parts(rule).find_map(|part| part.get("jump").or(part.get("goto"))?["target"].as_str())
+}
+
+fn rules_of<'a>(chain: &ForeignChain<'_>, items: &'a [Value]) -> impl Iterator<Item = &'a Value> {
+    items.iter().filter_map(|item| item.get("rule")).filter(|rule| belongs(rule, chain))
 }
 
 fn belongs(rule: &Value, chain: &ForeignChain<'_>) -> bool {
@@ -86,19 +144,19 @@ fn unconditional(rule: &Value) -> Option<&str> {
     keys.next().is_none().then_some(verdict)
 }
 
-fn describe(chain: &ForeignChain<'_>) -> String {
-    let ForeignChain { family, table, name, hook, .. } = chain;
-    let place = format!("{family} {table} {name}");
-    let insert = |what: &str| format!(r#"insert rule {place} {what} accept comment "{OPENED}""#);
-    let ours = |side: &str| ["skp*", "skx*"].map(|links| insert(&format!(r#"{side} "{links}""#))).to_vec();
-    let (traffic, more) = match *hook {
-        "forward" => ("pods' traffic", ours("oifname")),
-        _ => {
-            ("the overlay (and pods' lookups at this node)", vec![insert(&format!("udp dport {VXLAN_PORT}"))])
-        }
+fn place(chain: &ForeignChain<'_>) -> String {
+    format!("{} {} {}", chain.family, chain.table, chain.name)
+}
+
+/// nft's commands that open a chain.
+fn opening(chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
+    let ours = |side: &str| ["skp*", "skx*"].map(|links| format!(r#"{side} "{links}""#)).to_vec();
+    let more = match chain.hook {
+        "forward" => ours("oifname"),
+        _ => ports.iter().map(|(port, of)| format!("{of} dport {port}")).collect(),
     };
-    let lines = [ours("iifname"), more].concat();
-    format!("chain {place} drops {traffic}; let it through with: nft '{}'", lines.join("; "))
+    let insert = |what| format!(r#"insert rule {} {what} accept comment "{OPENED}""#, place(chain));
+    ours("iifname").into_iter().chain(more).map(insert).collect()
 }
 
 #[cfg(test)]
@@ -133,6 +191,20 @@ mod tests {
         assert!(!is_blocked("drop", r#""comment": "skein", "expr": [{"accept": null}]"#));
         assert!(!is_blocked("drop", r#""expr": [{"counter": {}}, {"accept": null}]"#));
         assert!(!is_blocked("accept", r#""expr": []"#));
+    }
+
+    #[test]
+    fn ufw_is_told_in_its_own_words_until_a_chain_of_its_own_lets_pods_through() {
+        let told = |verdict: &str| {
+            let mut items = ruleset("drop", r#""expr": [{"jump": {"target": "ufw-user-forward"}}]"#);
+            items.push(serde_json::json!({"rule": {
+                "family": "ip", "table": "filter", "chain": "ufw-user-forward",
+                "expr": [{"match": {"op": "==", "left": {"meta": {"key": "iifname"}}, "right": "skp*"}}, {verdict: null}],
+            }}));
+            in_the_way(&items, 2, &[(6443, "tcp")])
+        };
+        assert!(told("drop").unwrap().ends_with("done; ufw allow 6443/tcp; ufw allow 4789/udp"));
+        assert_eq!(told("accept"), None);
     }
 
     #[test]

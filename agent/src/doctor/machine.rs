@@ -35,16 +35,17 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
         ]
     });
     let found = found.await.into_iter().flatten().map(|(topic, found)| Finding::of(topic, found));
-    found.chain([firewall().await]).collect()
+    found.chain([firewall(config).await]).collect()
 }
 
-pub async fn firewall() -> Finding {
-    let found = blocking(netfabric::firewall_in_the_way).await.ok().flatten();
+pub async fn firewall(config: &Config) -> Finding {
+    let ports = [(config.api_port, "tcp"), (config.mesh_port, "udp")];
+    let found = blocking(move || netfabric::firewall_in_the_way(&ports)).await.ok().flatten();
     Finding::of("firewall", found.map_or(Ok("no chain of nftables drops pods' traffic".into()), Err))
 }
 
 /// Of a machine that is no member.
-pub fn own_ports(config: &Config) -> Finding {
+pub(super) fn own_ports(config: &Config) -> Finding {
     let any = Ipv4Addr::UNSPECIFIED;
     let taken = |port: u16, of: &str| {
         format!("{port}/{of} is taken: end the program that 'ss -lnp --{of} sport = :{port}' shows")
@@ -144,7 +145,8 @@ fn sync_time(directory: &Path) -> io::Result<Duration> {
 
 fn room(data: &Path) -> Found {
     let free = statfs(data).map_or(0.0, |disk| disk.blocks_available() as f64 * disk.block_size() as f64);
-    disks::short(data, false).map_or(Ok(format!("{:.1} GB are free", free / 1e9)), Err)
+    let free = format!("{:.1} GB are free", free / 1e9);
+    disks::short(data, false).map(|why| format!("{free}; {why}")).map_or(Ok(free), Err)
 }
 
 #[cfg(test)]

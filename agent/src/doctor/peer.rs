@@ -40,7 +40,8 @@ impl Peer {
         let (mtu, api) = tokio::join!(tried(|| answers(*mesh, SMALLEST)), connect(mesh.ip()));
         let closed = |port, of| format!("port {port}/{of} of {name} is closed; there: {}", opening(port, of));
         match (mtu, &api) {
-            (None, None) => faults.push(("ports", format!("{name} answers at no port. Does its agent run, as a member? Else there: 'ufw allow {api_port}/tcp; ufw allow {}/udp'", mesh.port()))),
+            (None, None) => faults.push(("ports", format!("{name} answers neither at {api_port}/tcp nor at {}/udp. Is it on, and its agent a member? 'skein doctor' there tells, and has the line for its firewall", mesh.port()))),
+            (None, _) if mesh.port() == *api_port => faults.push(("ports", crate::mesh::join::advice(*mesh))),
             (None, _) => faults.push(("ports", closed(mesh.port(), "udp"))),
             (_, None) => faults.push(("ports", closed(*api_port, "tcp"))),
             _ => {}
@@ -55,7 +56,7 @@ impl Peer {
                 )
             }));
             faults.extend(theirs.and_then(|theirs| skew(before, theirs, clock::wall())).map(|seconds| {
-                ("clock", format!("the clock of {name} differs by {seconds:+} s; on both machines: 'timedatectl set-ntp true'"))
+                ("clock", format!("the clock of {name} differs by {seconds:+} s; on both machines: 'timedatectl set-ntp true || apt install systemd-timesyncd'"))
             }));
             if let Some(overlay) = self.overlay
                 && connect(overlay.into()).await.is_none()
@@ -84,7 +85,7 @@ impl Peer {
 
 fn opening(port: u16, of: &str) -> String {
     format!(
-        "'ufw allow {port}/{of}', 'firewall-cmd --add-port {port}/{of}' or 'nft insert rule inet filter input {of} dport {port} accept'"
+        "'ufw allow {port}/{of}', 'firewall-cmd --permanent --add-port {port}/{of} && firewall-cmd --reload' or 'nft insert rule inet filter input {of} dport {port} accept'"
     )
 }
 

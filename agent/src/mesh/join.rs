@@ -16,7 +16,7 @@ use crate::timing;
 /// Asking to join failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("no answer from {address} within 5 s: check the address, that an agent runs there, and that UDP port {} is open", address.port())]
+    #[error("no answer from {address} within 5 s: {}", advice(*address))]
     Unreachable { address: SocketAddr },
     #[error("the machine at {address} was not accepted: {why}; check that the token is of this cluster")]
     Untrusted { address: SocketAddr, why: String },
@@ -24,6 +24,18 @@ pub enum JoinError {
     Refused(String),
     #[error("joining through {address} broke off: {why}; try again")]
     Broken { address: SocketAddr, why: String },
+}
+
+/// What to do when nobody answers there.
+pub(crate) fn advice(address: SocketAddr) -> String {
+    match address.port() {
+        port @ crate::start::config::API_PORT => {
+            format!("{port} is the API's port: write {} alone", address.ip())
+        }
+        port => format!(
+            "check the address, that an agent runs there, and that UDP port {port} is open ('skein doctor' there)"
+        ),
+    }
 }
 
 /// Asks the member at `address` to let this machine in.

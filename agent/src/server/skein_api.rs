@@ -133,7 +133,8 @@ async fn status(cluster: &MemberContext) -> Reply {
     let members: Vec<Value> = listed
         .iter()
         .map(|member| {
-            let full = full.contains(&member.node_id()) || has_full_disk(&view, &member.name);
+            let full = full.contains(&member.node_id()) || says(&view, &member.name, crate::node::has_full_disk);
+            let blocked = says(&view, &member.name, crate::node::is_blocked);
             let state = match () {
                 () if dead.contains(&member.name) => "dead",
                 () if away.contains(&member.name) => "agent-away",
@@ -146,7 +147,7 @@ async fn status(cluster: &MemberContext) -> Reply {
                 () if view.members().learners.contains(&member.node_id()) => "learner",
                 () => "observer",
             };
-            json!({"name": member.name, "address": member.address.to_string(), "state": state, "diskFull": full, "role": role, "id": member.node_id().to_string(), "versions": member.versions, "podCIDR": member.pod_cidr(), "noVoter": member.no_voter})
+            json!({"name": member.name, "address": member.address.to_string(), "state": state, "diskFull": full, "networkBlocked": blocked, "role": role, "id": member.node_id().to_string(), "versions": member.versions, "podCIDR": member.pod_cidr(), "noVoter": member.no_voter})
         })
         .collect();
     let (index, term) = view.applied();
@@ -182,11 +183,11 @@ async fn status(cluster: &MemberContext) -> Reply {
 }
 
 /// Whether a member says so of itself.
-fn has_full_disk(view: &raft_store::View, name: &str) -> bool {
+fn says(view: &raft_store::View, name: &str, so: fn(&api::Object) -> bool) -> bool {
     let kind = api::kinds::Kind::by_name("Node").expect("Node is a row of the table of kinds");
     let entry = view.get(api::keys::object(kind, "", name).as_bytes());
     let node = entry.and_then(|entry| crate::objects::decode_object(entry).ok());
-    node.as_ref().is_some_and(crate::node::has_full_disk)
+    node.as_ref().is_some_and(so)
 }
 
 /// Who feeds this machine, where it does not vote, and how old its state is.

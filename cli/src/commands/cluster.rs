@@ -1,6 +1,9 @@
 //! `skein init`, `join`, `token`, `cluster`, `node`: the machines.
 
 use std::io::Read;
+use std::net::SocketAddr;
+
+use agent::start::parse_address;
 
 use clap::{Args, Subcommand};
 use hyper::Method;
@@ -27,6 +30,7 @@ pub struct Init {
 impl Init {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         print_founded(&post(client, "/skein/v1/init", &json!({"name": self.name})).await?);
+        super::doctor::after_joining(client).await;
         println!("{NEXT}");
         Ok(())
     }
@@ -58,8 +62,11 @@ pub async fn post(client: &Client, path: &str, body: &Value) -> Result<Value, Co
 }
 
 #[derive(Debug, Args)]
+#[command(
+    override_usage = "skein join <ADDRESS> --token <TOKEN>    ('skein token create' on a member prints this line)"
+)]
 pub struct Join {
-    /// Address of any member: IP or IP:PORT.
+    /// Any member: its address or host name, with :PORT if its mesh port is not 7443.
     address: String,
     /// The token that 'skein init' or 'skein token create' printed; '-' reads it from standard input.
     #[arg(long)]
@@ -76,7 +83,7 @@ impl Join {
             token.clear();
             std::io::stdin().read_to_string(&mut token)?;
         }
-        let body = json!({"address": self.address, "token": token.trim(), "name": self.name});
+        let body = json!({"address": member_at(&self.address)?, "token": token.trim(), "name": self.name});
         let answer = post(client, "/skein/v1/join", &body).await?;
         println!(
             "Joined cluster {} as \"{}\".",
@@ -87,6 +94,24 @@ impl Join {
         println!("\n{NEXT}");
         Ok(())
     }
+}
+
+/// A member's mesh port, as people write it. A URL is the API's, so only its host counts.
+pub fn member_at(text: &str) -> Result<SocketAddr, CommandError> {
+    let url = text.parse::<hyper::Uri>().ok().filter(|url| url.scheme().is_some());
+    let place = url.as_ref().and_then(hyper::Uri::host).unwrap_or(text);
+    // A static binary cannot load the machine's ways to find names.
+    let resolved = || {
+        let (host, port) = place.split_at(place.find(':').unwrap_or(place.len()));
+        let found = std::process::Command::new("getent").args(["ahostsv4", "--", host]).output().ok()?;
+        parse_address(&format!("{}{port}", String::from_utf8_lossy(&found.stdout).split_whitespace().next()?))
+    };
+    let is_name = place.contains(char::is_alphabetic);
+    parse_address(place).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
+        CommandError::Usage(format!(
+            "\"{text}\" is not an address, nor a name that is known here: write IP or IP:PORT"
+        ))
+    })
 }
 
 #[derive(Debug, Subcommand)]
@@ -244,6 +269,14 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     }
     if let Some(advice) = status["advice"].as_str() {
         println!("Note:      {advice}");
+    }
+    for member in
+        status["members"].as_array().into_iter().flatten().filter(|member| member["networkBlocked"] == true)
+    {
+        println!(
+            "Note:      a firewall on {} drops pods' traffic: 'skein doctor' has the line that opens it",
+            member["name"].as_str().unwrap_or("")
+        );
     }
     if let Some(note) = status["keyring"]["note"].as_str() {
         println!("Note:      {note}");

@@ -1,6 +1,6 @@
 //! `skein doctor`: whether machines have what a cluster needs.
 //!
-//! Decides who looks: in a cluster every member's agent, before that this process.
+//! Decides who looks: the agents, which know their flags, and this process where none does.
 
 use std::process::ExitCode;
 
@@ -13,7 +13,7 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Before joining: a member to try the way to, as IP or IP:PORT.
+    /// Before joining: a member to try the way to, as for 'skein join'.
     address: Option<String>,
 }
 
@@ -22,38 +22,30 @@ impl Doctor {
         if !nix::unistd::geteuid().is_root() {
             return Err(CommandError::Usage("only root may look at all this: type it with 'sudo'".into()));
         }
-        let wrong = || CommandError::Usage("write a member's address as IP or IP:PORT".into());
-        let member =
-            self.address.map(|text| agent::start::parse_address(&text).ok_or_else(wrong)).transpose()?;
-        let machines = match of_members(client, false).await {
+        let member = self.address.as_deref().map(super::cluster::member_at).transpose()?;
+        let config = agent::Config::default();
+        let mut machines = match of_members(client, false).await {
             Ok(machines) => machines,
-            Err(error) => {
-                let (config, is_outside) = (agent::Config::default(), error.code() == Some(503));
-                let mut found = doctor::machine::examine(&config).await;
-                found.extend((error.code() != Some(404)).then(|| doctor::machine::own_ports(&config)));
-                found.push(Finding::of("agent", match error.code() {
-                    Some(404) => Err("it is older than this command, which looks at this machine only: 'skein upgrade FILE'".into()),
-                    _ if is_outside => Ok("waits for 'skein init' or 'skein join'".into()),
-                    _ => Err(error.to_string().replace("\n ", ";")),
-                }));
-                if let Some(mesh) = member {
-                    found.extend(
-                        doctor::Peer {
-                            name: mesh.ip().to_string(),
-                            mesh,
-                            api_port: config.api_port,
-                            overlay: None,
-                        }
-                        .examine()
-                        .await,
-                    );
-                }
-                vec![("this machine".into(), found)]
+            Err(error) if error.code() == Some(404) => {
+                let old =
+                    "it is older than this command, which looks at this machine only: 'skein upgrade FILE'";
+                let mut machines = doctor::alone(&config, Err(old.into())).await;
+                // That agent has them.
+                machines[0].1.retain(|finding| finding.topic != "ports");
+                machines
             }
+            Err(error) => doctor::alone(&config, Err(error.to_string().replace("\n ", ";"))).await,
         };
+        machines.sort_by(|one, other| one.0.cmp(&other.0));
+        if let Some(mesh) = member {
+            let peer =
+                doctor::Peer { name: mesh.ip().to_string(), mesh, api_port: config.api_port, overlay: None };
+            machines.push((format!("from here to {}", mesh.ip()), peer.examine().await));
+        }
         for (name, findings) in &machines {
             println!("{name}");
             for Finding { topic, is_fault, text } in findings {
+                let text = with_line_apart(text);
                 println!("  {:<5} {topic:<9} {text}", if *is_fault { "FAULT" } else { "ok" });
             }
         }
@@ -65,11 +57,15 @@ impl Doctor {
 /// Warns of what is wrong between a new member and the others.
 pub async fn after_joining(client: &Client) {
     for (name, findings) in of_members(client, true).await.unwrap_or_default() {
-        findings
-            .iter()
-            .filter(|finding| finding.is_fault)
-            .for_each(|finding| output::warn(&format!("seen from {name}: {}", finding.text)));
+        findings.iter().filter(|finding| finding.is_fault).for_each(|finding| {
+            output::warn(&format!("seen from {name}: {}", with_line_apart(&finding.text)))
+        });
     }
+}
+
+/// A long command gets a line of its own, to be copied.
+fn with_line_apart(text: &str) -> String {
+    text.replacen(" with: ", " with:\n        ", 1)
 }
 
 async fn of_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {

@@ -77,9 +77,9 @@ pub fn observe(route: &Routing, netfilter: &Requester, desired: &Desired) -> Res
     Ok(Seen { observed, indexes, conditions: firewall::blocked(&rules, desired).into_iter().collect() })
 }
 
-/// Which chains of other programs drop pods' traffic, and the line that helps. Blocks.
-pub fn firewall_in_the_way() -> Option<String> {
-    rules().map_or_else(|error| Some(error.to_string()), |rules| firewall::in_the_way(&rules, 1))
+/// Which chains of other programs drop pods' traffic, and the line that helps, which opens these ports too. Blocks.
+pub fn firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
+    rules().map_or_else(|error| Some(error.to_string()), |rules| firewall::in_the_way(&rules, 1, ports))
 }
 
 /// All rules of the machine; only our own where nft has no JSON for somebody's.

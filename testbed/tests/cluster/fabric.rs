@@ -132,6 +132,7 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
         described.contains("NetworkBlocked") && described.contains("inet theirs forwarding"),
         "{described}"
     );
+    assert!(world.run(0, &["skein", "cluster", "status"]).contains("a firewall on host2"));
     let (_, message) = blocked(&world, "host2").unwrap();
     let line = message.split_once("with: ").unwrap_or_else(|| panic!("no line that helps: {message}")).1;
     assert_eq!(blocked(&world, "host1"), None, "the other node is not concerned");

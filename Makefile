@@ -89,7 +89,7 @@ leaks: ## so many pods come and go, under an agent and without one, and nothing 
 	@scripts/setup.sh test
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## what only whole machines show, in up to three of QEMU's: the package, shutdowns, pulled plugs, memory that ends (needs root; ARGS: upgrade takeover removal example memory swap unit network shutdown plug reset)
+vm: ## what only whole machines show, in three of QEMU's: the package, shutdowns, pulled plugs, memory that ends (needs root; ARGS: upgrade takeover removal example doctor memory swap unit network shutdown plug reset)
 	@scripts/setup.sh vm package
 	@scripts/package.sh
 	@testbed/vm/checks.sh $(ARGS)

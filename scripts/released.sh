@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the `skein` of an earlier commit into .cache/released/COMMIT/skein, for tests that upgrade from it. Does nothing when it is there.
+# Optimised: emulated machines keep no leader with a debug build.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck disable=SC1091
@@ -21,6 +22,6 @@ trap 'rm -rf "$work"' EXIT
 rm -rf "$work"
 mkdir -p "$work"
 git archive "$commit" | tar -x -C "$work"
-(cd "$work" && CARGO_TARGET_DIR=$work/target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked -p cli --bin skein)
-mv "$work/target/debug/skein" "$place/skein"
+(cd "$work" && CARGO_TARGET_DIR=$work/target cargo build --release --locked -p cli --bin skein)
+mv "$work/target/release/skein" "$place/skein"
 echo "released: .cache/released/$commit/skein"

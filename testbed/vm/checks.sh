@@ -8,12 +8,11 @@
 # as long, for a host that is busy with other things.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# In this order: each goes on with what the ones before have left. vm2 is a stranger afterwards.
-checks=(upgrade takeover removal example memory swap unit network shutdown plug reset)
+# The first three have machines of their own. Each of the others goes on with what those before have left; vm2 is a stranger afterwards.
+checks=(upgrade takeover removal example doctor memory swap unit network shutdown plug reset)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
-[[ " ${*:2} " != *" upgrade "* ]] || { echo "vm: name 'upgrade' first: it needs a fresh machine" >&2; exit 2; }
 if [ $# -gt 0 ]; then checks=("$@"); fi
 [ -f target/dist/SHA256SUMS ] || { echo "vm: there is no package: 'make package' makes it" >&2; exit 1; }
 cache=$PWD/.cache/vm
@@ -49,16 +48,18 @@ install_on() {
 # As `on`; what the command says is shown only if it fails.
 quietly() { on "$@" </dev/null >"$work/said" 2>&1 || { cat "$work/said"; return 1; }; }
 
+# Three machines, each installed by the given function.
 cluster() {
-    local join
-    for n in 1 2; do power_on $n; install_on $n; done
+    local join n
+    for n in 1 2 3; do power_on $n; "$1" $n; done
     join=$(on 1 skein init | grep -o 'skein join .*')
     give 1 "$work/busybox.tar"
     on 1 skein image load busybox.tar >/dev/null
-    within 60 "vm2 joins" on 2 "$join" >/dev/null 2>&1
-    within 60 "both are ready" on 1 '[ "$(skein get nodes | grep -c " Ready ")" = 2 ]'
-    ok "install: apt, init and join on fresh machines"
+    for n in 2 3; do quietly $n "$join"; done
+    within 60 "all three vote" on 1 '[ "$(skein node ls | grep alive | grep -cE "voter|leader")" = 3 ]'
+    web
 }
+forget_all() { for n in 1 2 3; do pull_the_plug $n; rm -f "$work/$n.disk"; done; }
 
 # pod NAME NODE COMMAND [FURTHER FIELDS OF THE SPEC [OF THE CONTAINER]]: JSON is YAML
 pod() {
@@ -78,7 +79,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
 spec:
-  replicas: 2
+  replicas: 3
   selector: {matchLabels: {app: web}}
   template:
     metadata: {labels: {app: web}}
@@ -91,6 +92,7 @@ kind: Service
 metadata: {name: web}
 spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}
 YAML
+    within 90 "its pods run" on 1 '[ "$(skein get pods | grep -c "^web.* 1/1")" = 3 ]'
     within 60 "the service answers" answers 1
 }
 answers() { [ "$(ip netns exec "$net" curl -s -m 1 "http://$(address "$1"):30080")" = here ]; }
@@ -105,8 +107,6 @@ check_example() {
 
 # vm3, fresh, is installed by the given command and becomes a cluster of its own with one container.
 alone() {
-    pull_the_plug 3
-    rm -f "$work/3.disk"
     power_on 3
     for file in target/dist/{skein_*,install.sh,SHA256SUMS} "$work/busybox.tar"; do give 3 "$file"; done
     quietly 3 "$1 && skein init && skein image load busybox.tar && skein run -d --name stays busybox:1 sleep 1000000"
@@ -135,7 +135,6 @@ check_takeover() {
     dpkg-deb -Znone --build "$work/later" >/dev/null
     give 3 "$work/later.deb"
     step "a later package" 'apt-get install -y ./later.deb' /usr/bin/skein
-    pull_the_plug 3
 }
 
 check_removal() {
@@ -149,33 +148,47 @@ check_removal() {
     expect "removal: traces after a reset" "$(traces 3)" ""
     quietly 3 'apt-get purge -y skein'
     expect "removal: files after a purge" "$(on 3 'find /etc /usr -name "*skein*"; find /var/lib/skein -type f ! -empty ! -path "*/backups/*"; ls /var/lib/skein/backups/last')" /var/lib/skein/backups/last
-    pull_the_plug 3
 }
 traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o link | grep -o " sk[^:]*"; nft list tables | grep skein; pgrep -a skein' || true; }
 
-# A machine of the first release gets today's binary. (That release's debug build is too slow for a cluster of emulated machines.)
+# Three machines of the first release get a binary whose agent does not start, then today's package.
 check_upgrade() {
-    local release=1b41fc6 before
+    local release=1b41fc6 before n
     scripts/released.sh $release
     strip -o "$work/old" .cache/released/$release/skein
     git archive $release scripts/install.sh packaging/skein.service | tar -x -C "$work" --strip-components=1
+    install_old() {
+        tar -c -C "$work" old install.sh skein.service | on "$1" tar -x
+        quietly "$1" 'bash install.sh old skein.service'
+        within 30 "the agent listens" on "$1" test -S /run/skein/agent.sock
+    }
+    cluster install_old
     tar -xzf target/dist/skein_*.tar.gz -C "$work" --strip-components=1 --wildcards '*/skein'
-    printf '#!/bin/sh\n[ $1 = version ] && echo skein 9\n' | install /dev/stdin "$work/bad"
-    power_on 1
-    tar -c -C "$work" old skein bad install.sh skein.service busybox.tar | on 1 tar -x
-    quietly 1 'bash install.sh old skein.service'
-    within 30 "the agent listens" on 1 test -S /run/skein/agent.sock
-    quietly 1 'skein init && skein image load busybox.tar'
-    pod stays vm1 'exec sleep 1000000'
-    started stays 90
-    before=$(on 1 'pgrep -xf "sleep 1000000"')
-    renewed() { on 1 'cmp skein /proc/$(systemctl show -P MainPID skein)/exe && pgrep -xf "sleep 1000000"'; }
-    quietly 1 './skein upgrade ./skein'
-    expect "upgrade: the container under the new binary" "$(renewed)" "$before"
-    expect "upgrade: a bad binary" "$(on 1 'skein upgrade bad --timeout 5 2>&1' | grep -o 'the old one is back') $(renewed)" "the old one is back $before"
-    expect "upgrade: what doctor finds well" "$(on 1 skein doctor | grep -c ' ok  *\(kernel\|modules\|cgroups\)')" 3
-    pull_the_plug 1
-    rm "$work/1.disk"
+    printf '#!/bin/sh\n[ $1 = version ] && echo skein 9\n' >"$work/bad"
+    tar -c -C "$work" skein bad | on 1 tar -x
+    give 1 target/dist/skein_*.deb
+    servers() { for n in 1 2 3; do on $n 'pgrep -f "^httpd" -P "$(pgrep -d, skein)"' || echo none; done | xargs; }
+    agents() { for n in 1 2 3; do on $n 'cksum </proc/$(systemctl show -P MainPID skein)/exe'; done | uniq; }
+    before=$(servers)
+    [[ $before != *none* ]] || fail "upgrade: a machine has no container: $before"
+    # upgrade WHAT ARGUMENTS WORDS BINARY
+    upgrade() {
+        on 1 "./skein upgrade $2" 2>&1 | tee "$work/said" | sed 's/^/     /' || true
+        expect "upgrade: $1" "$(grep -o "$3" "$work/said")" "$3"
+        expect "upgrade: agents and containers after it" "$(agents), $(servers)" "$(cksum <"$work/$4"), $before"
+    }
+    upgrade "a bad binary" 'bad --timeout 10' 'the old one is back' old
+    upgrade "the package" 'skein_*.deb' 'All 3 machines' skein
+    upgrade "a bad binary again" 'bad --timeout 10' 'the old one is back' skein
+}
+
+check_doctor() {
+    faults() { on 1 skein doctor | grep FAULT || true; }
+    expect "doctor: faults" "$(faults)" ""
+    on 3 'nft add table inet filter; nft add chain inet filter input "{ type filter hook input priority 0; udp dport 4789 drop; }"'
+    quietly 3 "$(faults | grep 'vm3;' | grep -o "nft insert[^']*" | sed -n 1p | grep . || echo 'echo no mend is named; false')"
+    expect "doctor: faults after its own line for a closed port" "$(faults)" ""
+    on 3 nft delete table inet filter
 }
 
 check_memory() {
@@ -229,7 +242,7 @@ check_shutdown() {
     started stubborn
     on 2 systemctl poweroff || true
     if within 15 "the others are told" on 1 'skein get node vm2 | grep -q NotReady' && is_on 2; then ok "shutdown: the cluster is told before it ends"; else fail "shutdown: the cluster is told before it ends"; fi
-    if within 15 "replaced" on 1 '[ "$(skein get pods -l app=web -o wide | grep -c "1/1.*vm1")" = 2 ]' && is_on 2; then ok "shutdown: replacements run before it ends"; else fail "shutdown: replacements run before it ends"; fi
+    if within 15 "replaced" on 1 '[ "$(skein get pods -l app=web -o wide | grep -c "1/1.*vm[13]")" = 3 ]' && is_on 2; then ok "shutdown: replacements run before it ends"; else fail "shutdown: replacements run before it ends"; fi
     began=$SECONDS
     within 180 "vm2 is off" eval '! is_on 2'
     if [ $((SECONDS - began)) -lt 60 ]; then ok "shutdown: off $((SECONDS - began)) s later"; else fail "shutdown: off only $((SECONDS - began)) s later"; fi
@@ -265,7 +278,15 @@ testbed/vm/image.sh
 busybox_image
 switch_on
 for check in "${checks[@]}"; do
-    if [[ $check != upgrade && $check != takeover && $check != removal ]] && ! is_on 1; then cluster; web; fi
+    if [[ $check =~ upgrade|takeover|removal ]]; then
+        forget_all
+        has_cluster=
+    elif [ -z "${has_cluster:-}" ]; then
+        forget_all
+        cluster install_on
+        has_cluster=yes
+        ok "install: apt, init and join on three fresh machines"
+    fi
     # A shell of its own, and not as a condition: what goes wrong unforeseen ends the check, not the others.
     set +e
     (set -e; "check_$check")

@@ -28,13 +28,21 @@ const SETTLING: Duration = Duration::from_secs(15);
 pub struct Finding {
     pub topic: String,
     pub is_fault: bool,
+    /// Something that may be meant so.
+    #[serde(default)]
+    pub is_note: bool,
     /// Of a fault, also what mends it.
     pub text: String,
 }
 
 impl Finding {
     pub fn of(topic: &str, found: Result<String, String>) -> Finding {
-        Finding { topic: topic.into(), is_fault: found.is_err(), text: found.unwrap_or_else(|why| why) }
+        Finding {
+            topic: topic.into(),
+            is_fault: found.is_err(),
+            is_note: false,
+            text: found.unwrap_or_else(|why| why),
+        }
     }
 }
 
@@ -65,7 +73,7 @@ pub(crate) async fn everywhere(cluster: &MemberContext, has_joined: bool) -> Vec
             _ if has_joined => Vec::new(),
             _ => vec![Finding::of(
                 "agent",
-                Err("no answer: the machine is off or cut off, or its agent is stopped or an older one. 'skein doctor' there tells".into()),
+                Err("no answer: the machine is off or cut off, or its agent is stopped ('systemctl start skein') or an older one. 'skein doctor' there tells".into()),
             )],
         };
         (member.name, found)
@@ -93,9 +101,11 @@ pub(crate) async fn here(cluster: &MemberContext, revision: u64, newcomer: Optio
     let me = cluster.me().0;
     let others = members(cluster, newcomer.is_some())
         .filter(|member| member.id != me && newcomer.is_none_or(|new| [me, member.id].contains(&new)));
+    let has_ingress = newcomer.is_none() && has_ingress(&cluster.store.view());
     let ways = join_all(others.map(|member| {
         let overlay = Network::default().block(member.block).map(overlay);
-        Peer { name: member.name, mesh: member.address, api_port: member.api_port, overlay }.examine()
+        Peer { name: member.name, mesh: member.address, api_port: member.api_port, overlay, has_ingress }
+            .examine()
     }));
     let mut found = match newcomer {
         None => machine::examine(&cluster.config).await,
@@ -104,6 +114,11 @@ pub(crate) async fn here(cluster: &MemberContext, revision: u64, newcomer: Optio
     };
     found.extend(ways.await.into_iter().flatten());
     found
+}
+
+fn has_ingress(view: &raft_store::View) -> bool {
+    let prefix = api::kinds::Kind::by_name("Ingress").map(|kind| api::keys::prefix(kind, None));
+    prefix.is_some_and(|prefix| view.prefix(prefix.as_bytes(), None).next().is_some())
 }
 
 /// Who is known to be gone is no news to a newcomer.

@@ -42,13 +42,13 @@ pub fn in_the_way(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Op
     if blocking.iter().any(is_ufws) {
         let links = "for on in skp+ skx+; do ufw allow in on $on; ufw route allow in on $on; ufw route allow out on $on; done";
         return Some(format!(
-            "ufw drops the cluster's traffic; let it through with: {links}{}",
+            "ufw drops the cluster's traffic; let it through, NodePorts too, with: {links}{}",
             each("; ufw allow")
         ));
     }
     if blocking.iter().any(|chain| chain.table == "firewalld") {
         return Some(format!(
-            "firewalld drops the cluster's traffic; let it through with: firewall-cmd --permanent --zone trusted --add-interface skp+ \
+            "firewalld drops the cluster's traffic; let it through, NodePorts too, with: firewall-cmd --permanent --zone trusted --add-interface skp+ \
              --add-interface skx+; firewall-cmd --permanent{}; firewall-cmd --reload",
             each(" --add-port")
         ));

@@ -30,6 +30,8 @@ pub struct Peer {
     pub api_port: u16,
     /// Its address in the default network, if this machine is in that.
     pub overlay: Option<Ipv4Addr>,
+    /// Whether the cluster has an Ingress, whose ports are tried too.
+    pub has_ingress: bool,
 }
 
 impl Peer {
@@ -40,12 +42,19 @@ impl Peer {
         let (mtu, api) = tokio::join!(tried(|| answers(*mesh, SMALLEST)), connect(mesh.ip()));
         let closed = |port, of| format!("port {port}/{of} of {name} is closed; there: {}", opening(port, of));
         match (mtu, &api) {
-            (None, None) => faults.push(("ports", format!("{name} answers neither at {api_port}/tcp nor at {}/udp. Is it on, and its agent a member? 'skein doctor' there tells, and has the line for its firewall", mesh.port()))),
+            (None, None) => faults.push(("ports", format!("{name} answers neither at {api_port}/tcp nor at {0}/udp. If it is on and its agent runs as a member, open both there, as by 'ufw allow {api_port}/tcp; ufw allow {0}/udp'", mesh.port()))),
             (None, _) if mesh.port() == *api_port => faults.push(("ports", crate::mesh::join::advice(*mesh))),
             (None, _) => faults.push(("ports", closed(mesh.port(), "udp"))),
             (_, None) => faults.push(("ports", closed(*api_port, "tcp"))),
             _ => {}
         }
+        let ports = [80, 443].into_iter().filter(|_| self.has_ingress && api.is_some());
+        let notes = futures_util::future::join_all(ports.map(async |port| {
+            let text = format!("seen from here, {}", closed(port, "tcp"));
+            let note = Finding { is_note: true, ..Finding::of("ingress", Ok(text)) };
+            tried(|| gets_through((mesh.ip(), port).into())).await.is_none().then_some(note)
+        }))
+        .await;
         if let Some(api) = api {
             let before = clock::wall();
             let theirs = timeout(Duration::from_secs(5), time_of(api)).await.ok().flatten();
@@ -79,7 +88,12 @@ impl Peer {
         let well = faults
             .is_empty()
             .then(|| Finding::of("way", Ok(format!("to {name}: ports, clock, MTU {}", mtu.unwrap_or(0)))));
-        faults.into_iter().map(|(topic, text)| Finding::of(topic, Err(text))).chain(well).collect()
+        faults
+            .into_iter()
+            .map(|(topic, text)| Finding::of(topic, Err(text)))
+            .chain(well)
+            .chain(notes.into_iter().flatten())
+            .collect()
     }
 }
 
@@ -98,6 +112,12 @@ async fn tried<T, F: Future<Output = Option<T>>>(probe: impl Fn() -> F) -> Optio
         }
     }
     None
+}
+
+/// Also where nobody listens, as with `--no-ingress`.
+async fn gets_through(to: SocketAddr) -> Option<()> {
+    let error = TcpStream::connect(to).await.err();
+    error.is_none_or(|error| error.kind() == std::io::ErrorKind::ConnectionRefused).then_some(())
 }
 
 /// The route's MTU, once a packet of this size is answered: QUIC tells anybody that it lacks a version (RFC 9000, 6.3).

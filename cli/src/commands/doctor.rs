@@ -38,15 +38,29 @@ impl Doctor {
         };
         machines.sort_by(|one, other| one.0.cmp(&other.0));
         if let Some(mesh) = member {
-            let peer =
-                doctor::Peer { name: mesh.ip().to_string(), mesh, api_port: config.api_port, overlay: None };
+            let peer = doctor::Peer {
+                name: mesh.ip().to_string(),
+                mesh,
+                api_port: config.api_port,
+                overlay: None,
+                has_ingress: false,
+            };
             machines.push((format!("from here to {}", mesh.ip()), peer.examine().await));
         }
         for (name, findings) in &machines {
             println!("{name}");
-            for Finding { topic, is_fault, text } in findings {
+            for Finding { topic, is_fault, is_note, text } in findings {
                 let text = with_line_apart(text);
-                println!("  {:<5} {topic:<9} {text}", if *is_fault { "FAULT" } else { "ok" });
+                println!(
+                    "  {:<5} {topic:<9} {text}",
+                    if *is_fault {
+                        "FAULT"
+                    } else if *is_note {
+                        "note"
+                    } else {
+                        "ok"
+                    }
+                );
             }
         }
         let has_faults = machines.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);

@@ -44,31 +44,51 @@ impl Upgrade {
         let refused = |why| CommandError::Usage(format!("nothing was upgraded: {why}"));
         make_way(client).await.map_err(refused)?;
         let status = within(10, async || whole(client).await).await.map_err(refused)?;
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
-        state::backup(client, &self.backups.join(format!("before-upgrade-{}", clock::wall().as_second())))
-            .await?;
         // This command's own binary stands in, which is known to work.
         let own = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
         let own = own.filter(|own| *own != binary).map(|own| ("own", own));
         let mut programs = vec![("skein", binary), ("step.sh", include_bytes!("upgrade/step.sh").into())];
         programs.extend(own);
         let (id, archive) = image::of(&programs)?;
+        self.back_up(client, &id).await?;
         let image = format!("localhost/{POD}:{id:.12}");
-        let path = format!("/skein/v1/images?name={}", escape(&image));
-        client.ask(Method::POST, &path, "application/x-tar", archive).await?;
-        let rolled = self.roll(client, &status, &image).await;
-        let _ = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
+        client.ask(Method::POST, &image_path(&image), "application/x-tar", archive).await?;
+        let rolled = tokio::select! {
+            rolled = self.roll(client, &status, &image) => rolled,
+            Ok(()) = tokio::signal::ctrl_c() => {
+                let why = "interrupted: a machine that has begun finishes by itself. The same command goes on from there";
+                return Err(CommandError::Usage(why.into()));
+            }
+        };
+        // Else another upgrade was faster, and needs its image.
+        if make_way(client).await.is_ok() {
+            remove_images(client).await;
+        }
         rolled
+    }
+
+    async fn back_up(&self, client: &Client, id: &str) -> Result<(), CommandError> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
+        let end = format!("-{id:.12}");
+        let earlier = self.backups.read_dir()?.flatten().map(|entry| entry.path());
+        let first = earlier.filter(|path| path.to_string_lossy().ends_with(&end)).min();
+        let name = format!("before-upgrade-{}{end}", clock::wall().strftime("%Y%m%d-%H%M%S"));
+        state::backup(client, &self.backups.join(name)).await?;
+        if let Some(first) = first {
+            println!("{} is from before the first try of this binary.", first.display());
+        }
+        Ok(())
     }
 
     async fn roll(&self, client: &Client, status: &Value, image: &str) -> Result<(), CommandError> {
         // The leader last, for one election.
         let mut names: Vec<&str> = members(status).filter_map(|member| member["name"].as_str()).collect();
-        names.sort_by_key(|name| status["leader"] == *name);
+        names.sort_by_key(|name| (status["leader"] == *name, *name));
         for (done, name) in names.iter().enumerate() {
+            let back = if done > 0 { "; with the old file it takes them back" } else { "" };
             let stopped = |why| {
                 CommandError::Usage(format!(
-                    "{name}: {why}\nStopped after {done} of {} machines. The same command goes on from here",
+                    "{name}: {why}\nStopped after {done} of {} machines. The same command goes on from here{back}",
                     names.len()
                 ))
             };
@@ -87,9 +107,13 @@ impl Upgrade {
     async fn step(&self, client: &Client, pod: &Value) -> Result<String, String> {
         let path = &format!("{PODS}/{POD}");
         make_way(client).await?;
-        cluster::post(client, PODS, pod).await.map_err(|error| error.to_string())?;
+        let made = match cluster::post(client, PODS, pod).await {
+            Ok(made) => made,
+            Err(error) => return make_way(client).await.and(Err(error.to_string())),
+        };
         let ended =
             within(2 * self.timeout + BESIDES_S, async || match client.get(path).await {
+                Ok(pod) if pod["metadata"]["uid"] != made["metadata"]["uid"] => Ok(None),
                 Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
                 Ok(pod) => Err(pods::trouble(&pod)
                     .unwrap_or("it has not reported back: 'journalctl -u skein' there".into())),
@@ -97,7 +121,7 @@ impl Upgrade {
                 Err(error) => Err(error.to_string()),
             });
         let pod = ended.await?.ok_or(
-            "it was away for so long that it counted as dead: 'skein node ls' shows whether it is back",
+            "its pod was removed, by hand or by another upgrade: 'skein node ls' shows whether it is up",
         )?;
         let said = within(10, async || {
             client.bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
@@ -128,6 +152,23 @@ impl Upgrade {
             "containers": [container], "volumes": volumes,
         });
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": spec})
+    }
+}
+
+fn image_path(image: &str) -> String {
+    format!("/skein/v1/images?name={}", escape(image))
+}
+
+/// Also those of upgrades that were interrupted.
+async fn remove_images(client: &Client) {
+    let list = client.get("/apis/skein.dev/v1/images").await.unwrap_or_default();
+    let names = list["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|image| image["spec"]["reference"].as_str());
+    for name in names.filter(|name| name.starts_with(&format!("localhost/{POD}:"))) {
+        let _ = client.ask(Method::DELETE, &image_path(name), "application/json", Vec::new()).await;
     }
 }
 

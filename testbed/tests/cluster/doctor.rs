@@ -1,5 +1,7 @@
 //! `skein doctor`, and what `skein join` says of closed ports.
 
+use serde_json::json;
+
 use crate::services::sh;
 use crate::world::World;
 
@@ -47,6 +49,14 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
     );
     mend(1, &said);
     assert_eq!(faults(""), "");
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    world.apply(0, &json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}, "spec": {"defaultBackend": backend}}));
+    firewall(0, "tcp dport 80 drop");
+    assert_eq!(faults(""), "");
+    assert_eq!(
+        sh(world, 1, "grep ' note ' /srv/said | grep -o 'port.*closed'"),
+        "port 80/tcp of host1 is closed\n"
+    );
     for (rule, told) in [
         ("udp dport 4789 drop", "4789/udp is closed to or from host1"),
         ("udp length > 1470 drop", "mtu 1490'"),

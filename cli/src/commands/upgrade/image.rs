@@ -25,7 +25,7 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
         _ => None,
     };
     match found {
-        Some(binary) if runs(&binary)? => Ok(binary),
+        Some(binary) if !is_cut(&binary) && runs(&binary)? => Ok(binary),
         _ => Err(CommandError::Usage(format!(
             "{} is no skein binary that runs here, nor a whole .deb or .tar.gz with one: 'make package' makes them",
             file.display()
@@ -46,6 +46,14 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
     let mut binary = Vec::new();
     entry.read_to_end(&mut binary)?;
     Ok(Some(binary))
+}
+
+/// An ELF file ends with its table of sections, and may well start without.
+fn is_cut(binary: &[u8]) -> bool {
+    let number =
+        |at, bytes| binary.iter().skip(at).take(bytes).rfold(0, |sum, byte| sum << 8 | u128::from(*byte));
+    let (offset, size, count) = (number(0x28, 8), number(0x3a, 2), number(0x3c, 2));
+    binary.starts_with(b"\x7fELF") && offset + size * count > binary.len() as u128
 }
 
 /// Where temporary files may not run it passes: each machine tries it again.
@@ -95,6 +103,12 @@ fn tar(files: &[(impl AsRef<Path>, impl AsRef<[u8]>)]) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_binary_that_lacks_its_end_is_told() {
+        let whole = std::fs::read("/bin/sh").unwrap();
+        assert!(!super::is_cut(&whole) && super::is_cut(&whole[..whole.len() - 1]));
+    }
+
     #[test]
     fn the_binary_is_found_in_whole_packages_and_tarballs_only() {
         let directory = tempfile::tempdir().unwrap();

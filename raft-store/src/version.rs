@@ -26,6 +26,10 @@ pub const PULLS: Version = Version(4);
 pub const REGISTRY: Version = Version(4);
 /// Brought networks beside the default one, and addresses of load balancers.
 pub const NETWORKS: Version = Version(4);
+/// The newest version that this binary supports. Every format introduced by skein 0.2.0 is gated on it.
+pub const NEWEST: Version = Version(5);
+/// Added pod fencing: nodes arm a guard, and the leader waits for their leases to expire.
+pub const FENCING: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +42,7 @@ pub struct Supported {
 
 impl Supported {
     /// This binary.
-    pub const OURS: Supported = Supported { oldest: OLDEST, newest: KERNELS_ASKED };
+    pub const OURS: Supported = Supported { oldest: OLDEST, newest: NEWEST };
     /// A member that has not said yet what it supports.
     pub const UNSAID: Supported = Supported { oldest: OLDEST, newest: OLDEST };
 

@@ -11,8 +11,12 @@ mod applications;
 mod builds;
 #[path = "cluster/commands.rs"]
 mod commands;
+#[path = "cluster/container_data.rs"]
+mod container_data;
 #[path = "cluster/containers.rs"]
 mod containers;
+#[path = "cluster/controllers.rs"]
+mod controllers;
 #[path = "cluster/copies.rs"]
 mod copies;
 #[path = "cluster/create.rs"]
@@ -25,12 +29,18 @@ mod disk;
 mod distribution;
 #[path = "cluster/doctor.rs"]
 mod doctor;
+#[path = "cluster/drain.rs"]
+mod drain;
 #[path = "cluster/fabric.rs"]
 mod fabric;
 #[path = "cluster/failing_disk.rs"]
 mod failing_disk;
+#[path = "cluster/fencing.rs"]
+mod fencing;
 #[path = "cluster/files.rs"]
 mod files;
+#[path = "cluster/getting_started.rs"]
+mod getting_started;
 #[path = "cluster/habits.rs"]
 mod habits;
 #[path = "cluster/image_verbs.rs"]
@@ -41,6 +51,8 @@ mod images;
 mod ingress;
 #[path = "cluster/inside.rs"]
 mod inside;
+#[path = "cluster/jobs.rs"]
+mod jobs;
 #[path = "cluster/keyring.rs"]
 mod keyring;
 #[path = "cluster/life.rs"]
@@ -53,6 +65,8 @@ mod networks;
 mod node;
 #[path = "cluster/observers.rs"]
 mod observers;
+#[path = "cluster/partitions.rs"]
+mod partitions;
 #[path = "cluster/policies.rs"]
 mod policies;
 #[path = "cluster/ports.rs"]

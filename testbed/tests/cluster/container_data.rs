@@ -1,0 +1,1 @@
+//! Containers keep their image, volumes and published ports.

@@ -1,0 +1,1 @@
+//! Controllers cause no outage.

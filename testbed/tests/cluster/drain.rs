@@ -1,0 +1,1 @@
+//! Draining, removing and resetting nodes loses no data.

@@ -1,0 +1,1 @@
+//! Pods that must run at most once, during partitions and agent restarts.

@@ -1,0 +1,1 @@
+//! Jobs count every pod exactly once.

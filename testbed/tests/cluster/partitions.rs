@@ -1,0 +1,1 @@
+//! A short network partition does not harm workloads.

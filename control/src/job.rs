@@ -6,7 +6,9 @@
 mod indexed;
 mod outcome;
 mod policy;
+pub mod retries;
 mod tally;
+pub mod tracking;
 
 use api::Object;
 use jiff::{SignedDuration, Timestamp};

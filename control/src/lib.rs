@@ -47,9 +47,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{Object, keys};
 use jiff::Timestamp;
-use raft_store::{Change, Entry, View};
+use raft_store::{Change, Entry, Version, View};
 
 pub use draft::{Answer, Batch};
+pub use job::retries::would_replace;
+pub use job::tracking as job_tracking;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::directory;
@@ -81,6 +83,8 @@ pub struct Control {
     brake: bool,
     /// The certificate of the cluster's CA.
     authority: String,
+    /// The cluster version at the last round.
+    version: Version,
 }
 
 impl Control {
@@ -96,16 +100,21 @@ impl Control {
             random: Random::new(seed),
             brake: false,
             authority: authority.into(),
+            version: view.version(),
         };
         for entry in view.prefix(keys::OBJECTS.as_bytes(), None) {
             control.set(entry.key(), Some(entry));
         }
         control.turns.queue.extend([Work::Sweep, Work::Classes]);
         // Once more with everything known: whom a thing concerns depends on what else there is.
-        for (key, known) in control.world.all() {
-            queue::affect(&control.world, key, None, Some(known), &mut control.turns.queue);
-        }
+        control.queue_all();
         control
+    }
+
+    fn queue_all(&mut self) {
+        for (key, known) in self.world.all() {
+            queue::affect(&self.world, key, None, Some(known), &mut self.turns.queue);
+        }
     }
 
     /// Takes in one change of the state. What is on its way is read anew when it has arrived.
@@ -125,6 +134,9 @@ impl Control {
         self.settle(view);
         self.turns.land(now.millis, &self.flights);
         self.set_brake(brake);
+        if std::mem::replace(&mut self.version, view.version()) != view.version() {
+            self.queue_all();
+        }
         self.wake(now);
         let mut draft = Draft::beside(&self.flights);
         let mut times: BTreeMap<Work, u32> = BTreeMap::new();
@@ -169,7 +181,7 @@ impl Control {
 
     fn decide(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
         let Control { world, brake, random, authority, .. } = self;
-        let cx = Context { world, now, brake: *brake, random, authority };
+        let cx = Context { world, now, brake: *brake, random, authority, version: view.version() };
         match work {
             Work::Node(name) => nodes::reconcile(&cx, name),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],

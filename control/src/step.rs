@@ -8,7 +8,7 @@ use api::Object;
 use api::duration::rfc3339;
 use api::kinds::Kind;
 use jiff::Timestamp;
-use raft_store::Value;
+use raft_store::{Value, Version};
 
 use super::index::{Known, World};
 use super::key::ObjectKey;
@@ -68,6 +68,8 @@ pub struct Context<'a> {
     pub random: &'a Random,
     /// The certificate of the cluster's CA.
     pub authority: &'a str,
+    /// The cluster version. Every object is reconciled again when it is raised.
+    pub version: Version,
 }
 
 impl<'a> Context<'a> {

@@ -49,6 +49,11 @@ pub fn decided(job: &Object) -> Option<Outcome> {
     Some(Outcome { is_success: name == "SuccessCriteriaMet", reason, message })
 }
 
+/// How many failed pods the job tolerates.
+pub fn backoff_limit(job: &Object) -> i64 {
+    job.0.pointer("/spec/backoffLimit").and_then(Value::as_i64).unwrap_or(6)
+}
+
 /// Whether it is over now; asks to be woken at the deadline.
 pub fn judge(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step) -> Option<Outcome> {
     if let Some(why) = &pods.verdict {
@@ -62,7 +67,7 @@ pub fn judge(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step) -
     if done {
         return Some(Outcome::complete("CompletionsReached", "Reached expected number of succeeded pods"));
     }
-    let limit = number("backoffLimit").unwrap_or(6);
+    let limit = backoff_limit(job);
     let in_place =
         job.text("/spec/template/spec/restartPolicy") == "OnFailure" && pods.restarts >= limit.max(1);
     if pods.failed > limit || in_place {

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use raft_store::sim_disk::MemDisk;
 use raft_store::{
     ClusterId, Command, Config, Effect, Epoch, Expect, Input, Key, Millis, NodeId, Op, Outcome, ProposalId,
-    Replica, Revision, SessionId, Transaction, View,
+    Replica, Revision, SessionId, Supported, Transaction, Version, View,
 };
 use serde_json::{Value, json};
 
@@ -41,8 +41,16 @@ pub fn kind(name: &str) -> &'static Kind {
 impl Bed {
     /// A cluster with these nodes, each with 4 cpus, 8 GiB and room for 110 pods, and the namespace `default`.
     pub fn new(nodes: &[&str]) -> Bed {
+        Bed::at_version(nodes, Supported::OURS.newest)
+    }
+
+    /// The same at an older cluster version, which `Command::SetVersion` raises.
+    pub fn at_version(nodes: &[&str], version: Version) -> Bed {
         let config = Config { segment_bytes: 1 << 20, ..Config::new(NodeId(1), ClusterId([1; 16]), 1) };
-        let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
+        let supported = Supported { newest: version, ..Supported::OURS };
+        let disk = MemDisk::new();
+        drop(Replica::create_first(disk.clone(), Config { supported, ..config.clone() }).unwrap());
+        let mut replica = Replica::open(disk, config).unwrap();
         replica.advance(Millis(1)).unwrap();
         let control = Control::new(&replica.view(), 1, AUTHORITY);
         let (seen, random) = (replica.view().revision(), Random::new(99));

@@ -1,0 +1,33 @@
+//! Whether a Job would replace a pod that is lost.
+//!
+//! Decides from the two stored objects alone, by the rules of [`super::tally`] and [`super::outcome`]. Must not decide whether a pod
+//! is lost.
+
+use api::Object;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::indexed::Progress;
+use super::policy::{self, Verdict};
+use super::{outcome, tracking};
+
+/// Whether the Job would start a replacement if this running pod were lost now. A suspended Job does so when it is resumed.
+pub fn would_replace(job: &Object, pod: &Object) -> bool {
+    if job.is_deleting() || outcome::ended_at(job).is_some() || outcome::decided(job).is_some() {
+        return false;
+    }
+    // A terminating pod without the finalizer is already counted, or exempt because its Job deleted it.
+    let counts = !pod.is_deleting() || tracking::is_tracked(pod);
+    let lost = tracking::disrupted(pod, "");
+    let verdict = if counts { policy::judge(job, &lost) } else { Verdict::Ignore };
+    let failed = job.int("/status/failed") + i64::from(verdict != Verdict::Ignore);
+    if matches!(verdict, Verdict::FailJob(_)) || failed > outcome::backoff_limit(job) {
+        return false;
+    }
+    let Some(mut progress) = Progress::read(job) else {
+        let succeeded = job.int("/status/succeeded");
+        return succeeded < job.0.pointer("/spec/completions").and_then(Value::as_i64).unwrap_or(1);
+    };
+    progress.fail(&lost, &verdict, Timestamp::UNIX_EPOCH);
+    progress.occupy(&lost)
+}

@@ -39,10 +39,14 @@ impl Set {
     }
 
     fn scale(&mut self, replicas: i64) {
-        if replicas == self.replicas() {
+        self.set_spec("replicas", replicas);
+    }
+
+    fn set_spec(&mut self, field: &str, value: i64) {
+        if value == self.object.int(&format!("/spec/{field}")) {
             return;
         }
-        self.object.set(&["spec", "replicas"], json!(replicas));
+        self.object.set(&["spec", field], json!(value));
         if let Some(before) = &self.before {
             self.object.set(&["metadata", "generation"], json!(before.generation() + 1));
         }
@@ -111,8 +115,11 @@ impl<'a> Rollout<'a> {
 
     fn set(&self, key: &ObjectKey, set: &Known, object: Object) -> Set {
         let is_new = bare_template(&object) == bare_template(&self.object);
-        let seconds =
-            self.known.object.int("/spec/minReadySeconds").max(if is_new { self.settles } else { 0 });
+        // An old set keeps its own value: raising the deployment's does not make the pods that serve unavailable.
+        let seconds = match is_new {
+            true => self.object.int("/spec/minReadySeconds").max(self.settles),
+            false => object.int("/spec/minReadySeconds"),
+        };
         let tally = tally(self.cx, set.object.uid(), seconds);
         Set { key: key.clone(), kind: set.kind, before: Some(set.object.clone()), object, tally, gone: false }
     }
@@ -145,6 +152,9 @@ impl<'a> Rollout<'a> {
             self.make_current();
         }
         self.number_current();
+        if let Some(at) = self.current {
+            self.sets[at].set_spec("minReadySeconds", self.object.int("/spec/minReadySeconds"));
+        }
         let revision =
             self.current.and_then(|at| self.sets[at].object.annotation(REVISION)).map(String::from);
         if let Some(revision) = revision {

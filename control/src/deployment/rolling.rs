@@ -6,7 +6,10 @@
 use api::validate::workload::share;
 use serde_json::Value;
 
-use super::Rollout;
+use super::{Rollout, Set};
+
+/// Annotation of a set: the deployment's replicas when the set was last sized. A difference means that the deployment was scaled.
+const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 
 /// The bounds of a rolling update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,21 +34,40 @@ impl Bounds {
 
 /// Sets the replicas of all sets.
 pub fn scale(rollout: &mut Rollout<'_>) {
+    let desired = rollout.replicas().to_string();
     match (rollout.current, rollout.object.text("/spec/strategy/type")) {
         _ if rollout.is_paused() => follow_paused(rollout),
         (None, _) => {}
         (Some(current), "Recreate") => recreate(rollout, current),
         (Some(current), _) => {
+            let used = used(rollout);
+            let is_scaled =
+                |at: &usize| rollout.sets[*at].object.annotation(DESIRED).is_some_and(|old| old != desired);
+            if used.len() > 1 && used.iter().any(is_scaled) {
+                share_out(rollout, used);
+            }
             grow(rollout, current);
             shrink(rollout, current);
         }
     }
+    for at in used(rollout) {
+        rollout.sets[at].object.set_annotation(DESIRED, &desired);
+    }
+}
+
+/// The sets that have replicas.
+fn used(rollout: &Rollout<'_>) -> Vec<usize> {
+    (0..rollout.sets.len()).filter(|at| rollout.sets[*at].replicas() > 0).collect()
+}
+
+/// How many pods must stay available.
+fn needed(rollout: &Rollout<'_>) -> i64 {
+    rollout.replicas() - Bounds::of(&rollout.object.0["spec"]).unavailable
 }
 
 /// A paused deployment still follows its number of replicas: the one set that has any takes it all, several share it.
 fn follow_paused(rollout: &mut Rollout<'_>) {
-    let mut used: Vec<usize> =
-        (0..rollout.sets.len()).filter(|at| rollout.sets[*at].replicas() > 0).collect();
+    let mut used = used(rollout);
     if used.is_empty() {
         used.extend(rollout.current.or(rollout.sets.len().checked_sub(1)));
     }
@@ -82,6 +104,23 @@ fn share_out(rollout: &mut Rollout<'_>, mut used: Vec<usize>) {
         let size = rollout.sets[*largest].replicas();
         rollout.sets[*largest].scale((size + rest).max(0));
     }
+    protect(rollout, &used, |set| set.tally.available);
+    protect(rollout, &used, |set| set.tally.ready);
+}
+
+/// Moves replicas from sets where they do not work to sets that would lose working pods, until enough of those are kept.
+fn protect(rollout: &mut Rollout<'_>, used: &[usize], working: fn(&Set) -> i64) {
+    let kept: i64 = rollout.sets.iter().map(|set| working(set).min(set.replicas())).sum();
+    let mut short = needed(rollout) - kept;
+    for (to, from) in used.iter().flat_map(|to| used.iter().map(move |from| (*to, *from))) {
+        let idle = |at: usize| rollout.sets[at].replicas() - working(&rollout.sets[at]);
+        let moved = short.min(-idle(to)).min(idle(from)).max(0);
+        for (at, change) in [(to, moved), (from, -moved)] {
+            let set = &mut rollout.sets[at];
+            set.scale(set.replicas() + change);
+        }
+        short -= moved;
+    }
 }
 
 fn recreate(rollout: &mut Rollout<'_>, current: usize) {
@@ -113,27 +152,38 @@ fn grow(rollout: &mut Rollout<'_>, current: usize) {
     set.scale(target);
 }
 
-/// Takes replicas from the old sets: first those that serve nobody, then as many as may be missing.
+/// Ready pods that a set keeps at its size. It removes unready pods first.
+fn ready(set: &Set) -> i64 {
+    set.tally.ready.min(set.replicas())
+}
+
+/// Available pods that a set is sure to keep at its size: any ready pod that it removes may be an available one.
+fn available(set: &Set) -> i64 {
+    (set.tally.available - (set.tally.ready - ready(set))).max(0)
+}
+
+/// Takes replicas from the old sets: first all that are not ready, then ready ones while enough others serve.
 fn shrink(rollout: &mut Rollout<'_>, current: usize) {
-    let replicas = rollout.replicas();
-    let needed = replicas - Bounds::of(&rollout.object.0["spec"]).unavailable;
-    let new = &rollout.sets[current];
-    let new_missing = (new.replicas() - new.tally.available).max(0);
-    let sum: i64 = rollout.sets.iter().map(super::Set::replicas).sum();
-    let mut may_go = (sum - needed - new_missing).max(0);
-    let old: Vec<usize> = (0..rollout.sets.len()).filter(|at| *at != current).collect();
+    let needed = needed(rollout);
+    let sets = &mut rollout.sets;
+    let new_available = available(&sets[current]);
+    let mut old: Vec<usize> = (0..sets.len()).filter(|at| *at != current).collect();
+    let mut may_go = (old.iter().map(|at| sets[*at].replicas()).sum::<i64>() + new_available - needed).max(0);
     for at in &old {
-        let set = &mut rollout.sets[*at];
-        let useless = (set.replicas() - set.tally.available).clamp(0, may_go);
-        set.scale(set.replicas() - useless);
-        may_go -= useless;
+        let set = &mut sets[*at];
+        let unready = (set.replicas() - ready(set)).min(may_go);
+        set.scale(set.replicas() - unready);
+        may_go -= unready;
     }
-    let available: i64 = rollout.sets.iter().map(|set| set.tally.available.min(set.replicas())).sum();
-    let mut spare = (available - needed).max(0).min(may_go);
+    // What is left of `may_go` is the number of ready pods above the bound. Sets without available pods go first.
+    old.sort_by_key(|at| available(&sets[*at]) > 0);
+    let mut spare = (sets.iter().map(available).sum::<i64>() - needed).max(0);
     for at in old {
-        let set = &mut rollout.sets[at];
-        let taken = set.replicas().min(spare);
+        let set = &mut sets[at];
+        let before = available(set);
+        let taken = if before <= spare { set.replicas() } else { spare }.min(may_go);
         set.scale(set.replicas() - taken);
-        spare -= taken;
+        spare -= before - available(set);
+        may_go -= taken;
     }
 }

@@ -245,3 +245,146 @@ fn a_pod_that_looks_ready_for_a_moment_replaces_nobody() {
         assert!(ready(&bed) >= 3, "one of four may be missing");
     }
 }
+
+fn rolling(replicas: i64, surge: i64, unavailable: i64) -> Bed {
+    let mut bed = Bed::new(&["a", "b", "c"]);
+    let mut body = deployment("web", replicas);
+    body["spec"]["strategy"] =
+        json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
+    bed.create("Deployment", body);
+    bed.converge();
+    bed
+}
+
+fn edit(bed: &mut Bed, field: &str, value: serde_json::Value) {
+    bed.change("Deployment", "web", |web| web.set(&["spec", field], value));
+}
+
+#[test]
+fn raising_min_ready_seconds_does_not_cost_the_pods_that_serve() {
+    for (replicas, is_one_edit) in [(1, true), (1, false), (3, true), (3, false)] {
+        let mut bed = rolling(replicas, 1, 0);
+        edit(&mut bed, "minReadySeconds", json!(600));
+        if !is_one_edit {
+            bed.settle();
+        }
+        for version in 1..5 {
+            let image = format!("broken:{version}");
+            set_image(&mut bed, &image);
+            bed.settle();
+            assert_eq!(ready(&bed) as i64, replicas);
+            assert_eq!(
+                images(&bed).iter().filter(|found| **found != "nginx:1").collect::<Vec<_>>(),
+                [&image]
+            );
+        }
+        let available = bed.get("Deployment", "web").unwrap().int("/status/availableReplicas");
+        assert_eq!(available, if is_one_edit { replicas } else { 0 }, "each set counts by its own value");
+    }
+}
+
+#[test]
+fn a_stuck_rollout_is_scaled_in_proportion() {
+    let mut bed = rolling(10, 3, 2);
+    set_image(&mut bed, "broken:1");
+    bed.settle();
+    assert_eq!(sizes(&bed), [8, 5]);
+    edit(&mut bed, "replicas", json!(30));
+    bed.settle();
+    assert_eq!(sizes(&bed), [20, 13]);
+    assert_eq!(bed.settle(), 0);
+}
+
+/// One random edit. Going back to an earlier image is what `rollout undo` does.
+fn random_edit(bed: &mut Bed, random: &Random, may_scale: bool) {
+    let pick = |count: u64| random.next() % count;
+    match pick(8) {
+        0 | 1 => set_image(bed, &format!("nginx:{}", pick(3))),
+        2 | 3 => set_image(bed, &format!("broken:{}", pick(3))),
+        4 => edit(bed, "minReadySeconds", json!([0, 5, 600][pick(3) as usize])),
+        5 if may_scale => edit(bed, "replicas", json!(pick(12))),
+        5 | 6 => {
+            let surge = [json!(0), json!(1), json!(4), json!("50%")][pick(4) as usize].clone();
+            let unavailable =
+                [json!(0), json!(0), json!(2), json!("25%"), json!("90%")][pick(5) as usize].clone();
+            let bounds = json!({"maxSurge": surge, "maxUnavailable": unavailable});
+            edit(bed, "strategy", json!({"type": "RollingUpdate", "rollingUpdate": bounds}));
+        }
+        _ => edit(bed, "paused", json!(pick(3) == 0)),
+    }
+}
+
+/// Replicas less `maxUnavailable`, which is 1 if both bounds are 0.
+fn bound(bed: &Bed) -> usize {
+    let web = bed.get("Deployment", "web").unwrap();
+    let replicas = web.int("/spec/replicas");
+    let of = |field: &str, rounding: i64| {
+        let value = &web.0["spec"]["strategy"]["rollingUpdate"][field];
+        let percent = value.as_str().map(|text| text.trim_end_matches('%').parse::<i64>().unwrap());
+        percent.map_or_else(|| value.as_i64().unwrap(), |percent| (percent * replicas + rounding) / 100)
+    };
+    let unavailable = of("maxUnavailable", 0).max(i64::from(of("maxSurge", 99) == 0));
+    (replicas - unavailable).max(0) as usize
+}
+
+/// Names of the active pods that have been ready for the `minReadySeconds` of their set, or of the deployment if it is the current one.
+fn available(bed: &Bed) -> Vec<String> {
+    const IMAGE: &str = "/spec/template/spec/containers/0/image";
+    let (web, sets) = (bed.get("Deployment", "web").unwrap(), bed.list("ReplicaSet"));
+    let is_available = |pod: &api::Object| {
+        let set = sets.iter().find(|set| pod.controller_uid() == Some(set.uid())).unwrap();
+        let seconds =
+            if set.text(IMAGE) == web.text(IMAGE) { &web } else { set }.int("/spec/minReadySeconds");
+        crate::pod::PodFacts::read(pod).available_from(seconds).is_some_and(|at| at <= bed.now().wall)
+    };
+    bed.active().into_iter().filter(is_available).map(|pod| pod.name().to_string()).collect()
+}
+
+#[test]
+fn no_sequence_of_edits_takes_a_deployment_below_its_bound() {
+    for seed in 0..60 {
+        let (random, may_scale) = (Random::new(seed), seed % 3 > 0);
+        let mut bed = rolling(1 + (seed % 8) as i64, 1, 0);
+        for round in 0..60 {
+            (0..random.next() % 3).for_each(|_| random_edit(&mut bed, &random, may_scale));
+            let (was_ready, was_available) = (ready(&bed), available(&bed));
+            for batch in bed.plan() {
+                bed.apply(batch);
+                let (now, bound) = (ready(&bed), bound(&bed));
+                assert!(
+                    now >= bound.min(was_ready),
+                    "seed {seed} round {round}: {now} ready, {bound} needed"
+                );
+                // When a user scales down, a ReplicaSet may keep a ready pod in place of an available one.
+                let kept = bed
+                    .active()
+                    .iter()
+                    .filter(|pod| was_available.iter().any(|name| name == pod.name()))
+                    .count();
+                assert!(may_scale || kept >= bound.min(was_available.len()), "seed {seed} round {round}");
+            }
+            for pod in bed.list("Pod").iter().filter(|_| random.next().is_multiple_of(2)) {
+                let starts = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
+                if pod.is_deleting() {
+                    bed.remove(pod);
+                } else if starts {
+                    bed.set_pod(pod, "Running", pod.text("/spec/containers/0/image").starts_with("nginx"));
+                }
+            }
+            bed.millis += [1_000, 3_000, 10_000, 400_000][random.next() as usize % 4];
+            if random.next().is_multiple_of(10) {
+                bed.new_leader();
+            }
+        }
+        for (field, value) in [("paused", json!(false)), ("minReadySeconds", json!(0))] {
+            edit(&mut bed, field, value);
+        }
+        set_image(&mut bed, "nginx:last");
+        bed.converge();
+        // Old sets keep their own `minReadySeconds`.
+        bed.pass(600);
+        bed.converge();
+        let replicas = bed.get("Deployment", "web").unwrap().int("/spec/replicas");
+        assert_eq!(images(&bed), vec!["nginx:last"; replicas as usize], "seed {seed}: the rollout finishes");
+    }
+}

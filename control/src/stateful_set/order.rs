@@ -60,7 +60,10 @@ pub fn next(places: &[Place], rules: Rules) -> Vec<Act> {
     let mut acts: Vec<Act> = leaving.map(|place| Act::Remove(place.ordinal)).collect();
     if rules.is_ordered && !surplus.is_empty() {
         let is_one_leaving = surplus.iter().any(|place| place.state == State::Leaving);
-        acts.truncate(usize::from(!is_one_leaving));
+        // An unready pod is removed only if no lower ordinal is unready too.
+        let mut unready = surplus.iter().rev().map(|place| place.state == State::Unready);
+        let is_halted = unready.next() == Some(true) && unready.any(|is_unready| is_unready);
+        acts.truncate(usize::from(!is_one_leaving && !is_halted));
         return acts;
     }
     acts.extend(rolled(&wanted, rules));
@@ -141,6 +144,10 @@ mod tests {
             ("a|al", ""),
             ("u|aa", ""),
             ("|au", "-1"),
+            ("|uuu", ""),
+            ("|uau", ""),
+            ("|uua", "-2"),
+            ("|u", "-0"),
             ("AAA", "-2"),
             ("AAl", ""),
             ("AAu", ""),

@@ -321,3 +321,19 @@ fn history_beyond_its_limit_goes_and_what_pods_are_made_of_stays() {
     bed.converge();
     assert_eq!(bed.list("ControllerRevision").len(), 2);
 }
+
+#[test]
+fn an_ordered_set_does_not_shrink_while_its_pods_are_unready() {
+    let mut bed = Bed::new(&["a"]);
+    bed.create("StatefulSet", set(3, json!({})));
+    bed.converge();
+    let names = ["web-0", "web-1", "web-2"];
+    names.iter().for_each(|name| set_ready(&mut bed, name, false));
+    bed.change("StatefulSet", "web", |web| web.set(&["spec", "replicas"], json!(0)));
+    bed.pass(60);
+    assert_eq!(bed.active().len(), 3);
+    names.iter().for_each(|name| set_ready(&mut bed, name, true));
+    assert_eq!(pods(&bed), "web-0:1 web-1:1");
+    bed.converge();
+    assert!(bed.list("Pod").is_empty());
+}

@@ -2,11 +2,14 @@
 //!
 //! Decides by uid: an owner of the same name is not the same owner. Must not judge owners of kinds that it does not follow.
 
+use std::collections::BTreeSet;
+
 use api::Object;
 use api::kinds::Kind;
 use serde_json::{Value, json};
 
-use super::index::Known;
+use super::index::{Known, owner_uids};
+use super::job::tracking;
 use super::key::{ObjectKey, Uid};
 use super::step::{Context, Step};
 use super::{queue, removal};
@@ -18,14 +21,18 @@ const ORPHAN: &str = "orphan";
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(known) = cx.known(key) else { return step };
-    if known.object.is_deleting() {
+    if known.pod.is_some() && tracking::is_stray(cx, &known.object) {
+        tracking::release(cx, key, known, &mut step);
+    } else if known.object.is_deleting() {
         release_dependents(cx, key, known, &mut step);
     } else if is_abandoned(cx, &known.object) {
         removal::remove(cx, key, &marked(cx, known), &mut step);
-    } else if let Some((controller, _)) = unselecting(cx, &known.object) {
-        step.read(controller.clone());
-        let uid = known.object.controller_uid().unwrap_or("");
-        step.put(key.clone(), known.kind, without_owner(&known.object, uid));
+    } else if let Some((owner_key, owner)) =
+        unselecting(cx, &known.object).or_else(|| waiting_owner(cx, &known.object))
+    {
+        // With another owner that keeps it, an object only stops blocking the one that waits.
+        step.read(owner_key.clone());
+        step.put(key.clone(), known.kind, without_owner(&known.object, owner.object.uid()));
     }
     step
 }
@@ -58,17 +65,37 @@ fn without_owner(object: &Object, uid: &str) -> Object {
 /// What goes because its owner waits for it waits in turn for its own dependents.
 fn marked(cx: &Context<'_>, known: &Known) -> Known {
     let mut marked = known.clone();
-    let waits = |owner: &Value| {
-        let found = cx.world.by_uid(&Uid::new(owner["uid"].as_str().unwrap_or("")));
-        found.is_some_and(|(_, owner)| owner.object.finalizers().contains(&FOREGROUND))
-    };
-    let is_awaited = known.object.list("/metadata/ownerReferences").iter().any(waits);
-    if is_awaited && is_blocked(cx, known) {
+    if waiting_owner(cx, &known.object).is_some() && is_blocked(cx, known) {
         let mut finalizers = known.object.list("/metadata/finalizers").to_vec();
         finalizers.push(json!(FOREGROUND));
         marked.object.set(&["metadata", "finalizers"], json!(finalizers));
     }
     marked
+}
+
+/// Whether it is being deleted in the foreground.
+fn waits(object: &Object) -> bool {
+    object.is_deleting() && object.finalizers().contains(&FOREGROUND)
+}
+
+fn waiting_owner<'a>(cx: &Context<'a>, object: &Object) -> Option<(&'a ObjectKey, &'a Known)> {
+    owner_uids(object).iter().filter_map(|uid| cx.world.by_uid(uid)).find(|(_, owner)| waits(&owner.object))
+}
+
+/// Whether it is part of an ownership cycle, and everything that it waits for is itself waiting.
+fn is_deadlocked(cx: &Context<'_>, start: &Known) -> bool {
+    let (mut seen, mut open) = (BTreeSet::new(), vec![start.object.uid()]);
+    while let Some(uid) = open.pop() {
+        for (_, dependent) in cx.world.dependents(uid).filter(|(_, known)| blocks(&known.object, uid)) {
+            if !waits(&dependent.object) {
+                return false;
+            }
+            if seen.insert(dependent.object.uid()) {
+                open.push(dependent.object.uid());
+            }
+        }
+    }
+    seen.contains(start.object.uid())
 }
 
 fn is_blocked(cx: &Context<'_>, owner: &Known) -> bool {
@@ -86,7 +113,7 @@ fn keeps(cx: &Context<'_>, owner: &Value) -> bool {
     let text = |field: &str| owner[field].as_str().unwrap_or("");
     let is_followed = Kind::of(text("apiVersion"), text("kind")).is_some_and(queue::is_followed);
     match cx.world.by_uid(&Uid::new(text("uid"))) {
-        Some((_, known)) => !(known.object.is_deleting() && known.object.finalizers().contains(&FOREGROUND)),
+        Some((_, known)) => !waits(&known.object),
         None => !is_followed,
     }
 }
@@ -100,7 +127,7 @@ fn release_dependents(cx: &Context<'_>, key: &ObjectKey, known: &Known, step: &m
         }
         return;
     }
-    if finalizers.contains(&FOREGROUND) && !is_blocked(cx, known) {
+    if finalizers.contains(&FOREGROUND) && (!is_blocked(cx, known) || is_deadlocked(cx, known)) {
         take_off(key, known, FOREGROUND, step);
     }
 }
@@ -121,19 +148,23 @@ fn orphan(cx: &Context<'_>, owner: &Known, step: &mut Step) -> bool {
     true
 }
 
-/// Removes a finalizer, and with the last one the object. A pod goes when its node says so, a namespace when it is empty.
+/// Removes a finalizer, and with the last one the object. A pod with a node goes when that says so, a namespace when it is empty.
 pub fn take_off(key: &ObjectKey, known: &Known, finalizer: &str, step: &mut Step) {
-    let mut object = known.object.clone();
-    let rest: Vec<Value> =
-        object.list("/metadata/finalizers").iter().filter(|name| *name != finalizer).cloned().collect();
-    let ends_here = rest.is_empty() && !matches!(known.kind.kind, "Pod" | "Namespace");
-    if ends_here {
+    let object = without_finalizer(&known.object, finalizer);
+    let stays = known.kind.kind == "Namespace" || known.pod.as_ref().is_some_and(|pod| !pod.node.is_empty());
+    if object.finalizers().is_empty() && !stays {
         return removal::finish(key, known, step);
     }
+    step.put(key.clone(), known.kind, object);
+}
+
+pub fn without_finalizer(object: &Object, finalizer: &str) -> Object {
+    let rest: Vec<&str> = object.finalizers().into_iter().filter(|name| *name != finalizer).collect();
+    let mut object = object.clone();
     if rest.is_empty() {
         object.metadata_mut().remove("finalizers");
     } else {
         object.set(&["metadata", "finalizers"], json!(rest));
     }
-    step.put(key.clone(), known.kind, object);
+    object
 }

@@ -30,12 +30,22 @@ const BACK_OFF_MOST: i64 = 360;
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(job) = cx.known(key).filter(|job| is_ours(&job.object)) else { return step };
+    let is_live = is_live(cx, &job.object);
+    if is_live {
+        tracking::claim(cx, job, &mut step);
+    }
+    if !step.writes.is_empty() {
+        // Writing the job joins this step and the next, which relies on it, into one transaction.
+        step.put(key.clone(), job.kind, job.object.clone());
+        return step;
+    }
     let mut pods = Pods::gather(cx, job, &mut step);
     let mut object = job.object.clone();
     if outcome::ended_at(&job.object).is_some() {
-        stop(cx, &mut pods, usize::MAX, &mut step);
+        stop(cx, &mut pods, usize::MAX, Stopped::Uncounted, &mut step);
         expire(cx, key, job, &mut step);
-    } else if !job.object.is_deleting() && !garbage::is_abandoned(cx, &job.object) {
+    } else if is_live {
+        tracking::start(cx, &mut object);
         start_clock(cx, &mut object);
         advance(cx, job, &mut object, &mut pods, &mut step);
     }
@@ -55,6 +65,16 @@ fn is_ours(job: &Object) -> bool {
     matches!(job.text("/spec/managedBy"), "" | "kubernetes.io/job-controller")
 }
 
+/// Whether this controller still runs pods for the job.
+fn is_live(cx: &Context<'_>, job: &Object) -> bool {
+    is_ours(job) && outcome::ended_at(job).is_none() && !job.is_deleting() && !garbage::is_abandoned(cx, job)
+}
+
+/// Whether a terminating pod is counted and replaced only once it has stopped.
+fn awaits_termination(job: &Object) -> bool {
+    job.text("/spec/podReplacementPolicy") == "Failed"
+}
+
 fn start_clock(cx: &Context<'_>, job: &mut Object) {
     let suspended = job.0.pointer("/spec/suspend") == Some(&json!(true));
     match (suspended, job.text("/status/startTime").is_empty()) {
@@ -70,18 +90,27 @@ fn is_suspended(job: &Known) -> bool {
 
 fn advance(cx: &Context<'_>, job: &Known, object: &mut Object, pods: &mut Pods<'_>, step: &mut Step) {
     suspension(cx, job, object, step);
+    // A verdict cannot wait: its pod is counted in this step only.
+    if pods.backlog > 0 && pods.verdict.is_none() {
+        return;
+    }
     let outcome = outcome::decided(object).or_else(|| outcome::judge(cx, object, pods, step));
     if let Some(outcome) = outcome {
-        stop(cx, pods, usize::MAX, step);
-        let is_over = pods.active.is_empty() && pods.terminating == 0;
+        stop(
+            cx,
+            pods,
+            usize::MAX,
+            if outcome.is_success { Stopped::Uncounted } else { Stopped::Failed },
+            step,
+        );
+        let is_over = pods.active.is_empty() && pods.terminating == 0 && pods.backlog == 0;
         return outcome.write(cx, job, object, is_over, step);
     }
     if is_suspended(job) {
-        return stop(cx, pods, usize::MAX, step);
+        return stop(cx, pods, usize::MAX, Stopped::Uncounted, step);
     }
-    stop(cx, pods, pods.surplus, step);
-    // Some want the next try only when the last one has quite ended.
-    let waits = object.text("/spec/podReplacementPolicy") == "Failed";
+    stop(cx, pods, pods.surplus, Stopped::Uncounted, step);
+    let waits = awaits_termination(object);
     let missing = wanted(object, pods) - pods.active.len() as i64;
     let missing = if waits && missing > 0 { (missing - pods.terminating).max(0) } else { missing };
     match missing {
@@ -89,7 +118,13 @@ fn advance(cx: &Context<'_>, job: &Known, object: &mut Object, pods: &mut Pods<'
         0 => {}
         _ => {
             pods.active.sort_by_key(|(key, _, pod)| (pod.is_ready(), (*key).clone()));
-            stop(cx, pods, usize::try_from(missing.unsigned_abs()).unwrap_or(usize::MAX), step);
+            stop(
+                cx,
+                pods,
+                usize::try_from(missing.unsigned_abs()).unwrap_or(usize::MAX),
+                Stopped::Uncounted,
+                step,
+            );
         }
     }
 }
@@ -120,7 +155,8 @@ fn make(cx: &Context<'_>, job: &Known, pods: &Pods<'_>, missing: i64, step: &mut
         if !index.is_none_or(|index| is_index_due(cx, pods, index, step)) {
             continue;
         }
-        let Some(pod) = pod(cx, job, pods, index).filter(|_| step.has_room()) else { return };
+        let Some(mut pod) = pod(cx, job, pods, index).filter(|_| step.has_room()) else { return };
+        tracking::track(cx, &mut pod.object);
         step.tell_of_pod((job.kind, &job.object), "SuccessfulCreate", "Created", &pod.object);
         step.put(pod.key, pod.kind, pod.object);
     }
@@ -162,16 +198,28 @@ fn back_off(failures: u32) -> SignedDuration {
     SignedDuration::from_secs(BACK_OFF_FIRST.saturating_mul(1 << doublings).min(BACK_OFF_MOST))
 }
 
+/// What a pod counts as when its own job deletes it.
+#[derive(Clone, Copy)]
+enum Stopped {
+    /// The job is suspended, has succeeded, or does not need the pod.
+    Uncounted,
+    /// The job has failed.
+    Failed,
+}
+
 /// Stops the first pods, as many as a step takes. Those that are left count as before.
-fn stop(cx: &Context<'_>, pods: &mut Pods<'_>, most: usize, step: &mut Step) {
+fn stop(cx: &Context<'_>, pods: &mut Pods<'_>, most: usize, counts_as: Stopped, step: &mut Step) {
     let mut stopped = 0;
     for (key, known, _) in pods.active.iter().take(most) {
         if !step.has_room() {
             break;
         }
-        removal::remove(cx, key, known, step);
-        let stays = step.writes.last().is_some_and(|(_, write)| write.object.is_some());
-        pods.terminating += i64::from(stays);
+        match counts_as {
+            Stopped::Uncounted => removal::remove(cx, key, &tracking::untracked(known), step),
+            Stopped::Failed => removal::remove(cx, key, known, step),
+        }
+        let is_gone = step.writes.last().is_some_and(|(last, write)| last == *key && write.object.is_none());
+        pods.terminating += i64::from(!is_gone);
         stopped += 1;
     }
     pods.active.drain(..stopped);
@@ -215,6 +263,7 @@ fn count(job: &mut Object, pods: &Pods<'_>, active: i64) {
     if let Some(progress) = &pods.progress {
         say_indexes(job, "completedIndexes", progress.succeeded.to_string());
         say_indexes(job, "failedIndexes", progress.failed.to_string());
+        progress.save(job);
     }
     job.set(&["status", "ready"], json!(pods.ready.min(active)));
     job.set(&["status", "terminating"], json!(pods.terminating));

@@ -62,7 +62,7 @@ use key::ObjectKey;
 use queue::{Queue, Turns, Work};
 use step::{Context, Random, Step, Write};
 
-/// How often one decision is made in one round. More would mean that two controllers undo each other's work.
+/// How often one decision acts in one round. More would mean that two controllers undo each other's work.
 const TIMES_PER_ROUND: u32 = 32;
 
 /// Milliseconds by which both clocks may drift apart before it counts.
@@ -145,15 +145,17 @@ impl Control {
             && let Some((work, sets_pace)) = self.turns.pop(now.millis, is_paced)
         {
             let count = times.entry(work.clone()).or_default();
-            *count += 1;
-            if *count > TIMES_PER_ROUND {
+            if *count >= TIMES_PER_ROUND {
                 tracing::error!(
                     ?work,
                     "controllers do not come to an agreement; this is looked at again with the next change"
                 );
                 continue;
             }
-            for step in self.decide(view, now, &work) {
+            let steps = self.decide(view, now, &work);
+            // An owner is checked once for each of its dependents; only a decision that acts can be part of a loop.
+            *count += u32::from(steps.iter().any(|step| step.again || !step.writes.is_empty()));
+            for step in steps {
                 if draft.is_full() || !draft.has_room(&step) {
                     self.turns.queue.insert(work);
                     break 'round;

@@ -1,11 +1,15 @@
 //! Namespaces that are being deleted.
 //!
-//! Decides that all their content goes, and then they. Must not touch a namespace that stays.
+//! Decides that their pods go first, then the rest of their content, and then they; conditions report what remains.
+//! Must not touch a namespace that stays.
+
+use std::collections::BTreeMap;
 
 use api::keys;
 use api::kinds::{KINDS, Kind};
 use raft_store::View;
 
+use super::conditions::{self, Condition};
 use super::index::Known;
 use super::key::ObjectKey;
 use super::removal;
@@ -21,12 +25,62 @@ pub fn reconcile(cx: &Context<'_>, view: &View, name: &str) -> Vec<Step> {
     let Some(key) = namespace_key(name) else { return Vec::new() };
     let Some(known) = cx.known(&key).filter(|known| known.object.is_deleting()) else { return Vec::new() };
     let content: Vec<(&ObjectKey, &Known)> = content(cx, name);
-    let staying = content.iter().filter(|(_, known)| !known.object.is_deleting());
+    // A terminating pod may still need its configuration, credentials and network policies.
+    let has_pods = content.iter().any(|(_, known)| known.pod.is_some());
+    let due = content.iter().filter(|(_, known)| known.pod.is_some() || !has_pods);
+    let staying = due.filter(|(_, known)| !known.object.is_deleting());
     let mut steps: Vec<Step> = staying.take(AT_ONCE).map(|(key, known)| removed(cx, key, known)).collect();
     if content.is_empty() && known.object.finalizers().is_empty() {
         steps.push(ended(&key, view, name));
+    } else if steps.iter().all(|step| step.writes.is_empty()) {
+        steps.push(reported(cx, &key, known, &content));
     }
     steps
+}
+
+/// Writes the conditions that Kubernetes sets on a terminating namespace.
+fn reported(cx: &Context<'_>, key: &ObjectKey, known: &Known, content: &[(&ObjectKey, &Known)]) -> Step {
+    let kinds = tallied(content.iter().map(|(_, known)| known.kind.plural));
+    let finalizers = tallied(content.iter().flat_map(|(_, known)| known.object.finalizers()));
+    let remaining = format!("Remaining resources: {kinds}");
+    let held = format!("Remaining finalizers: {finalizers}");
+    let mut object = known.object.clone();
+    let mut set = |name, (status, reason, message)| {
+        conditions::set(&mut object, &Condition { name, status, reason, message }, &cx.time());
+    };
+    set(
+        "NamespaceDeletionDiscoveryFailure",
+        ("False", "ResourcesDiscovered", "All resource types are known"),
+    );
+    set(
+        "NamespaceDeletionGroupVersionParsingFailure",
+        ("False", "ParsedGroupVersions", "All API versions are valid"),
+    );
+    set("NamespaceDeletionContentFailure", ("False", "ContentDeleted", "No deletion has failed"));
+    set(
+        "NamespaceContentRemaining",
+        match kinds.is_empty() {
+            true => ("False", "ContentRemoved", "No resources remain"),
+            false => ("True", "SomeResourcesRemain", remaining.as_str()),
+        },
+    );
+    set(
+        "NamespaceFinalizersRemaining",
+        match finalizers.is_empty() {
+            true => ("False", "ContentHasNoFinalizers", "No resource has a finalizer"),
+            false => ("True", "SomeFinalizersRemain", held.as_str()),
+        },
+    );
+    let mut step = Step::default();
+    step.put_changed(key, known, object);
+    step
+}
+
+/// Such as `configmaps (2), pods (1)`.
+fn tallied<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    names.for_each(|name| *counts.entry(name).or_default() += 1);
+    counts.iter().map(|(name, count)| format!("{name} ({count})")).collect::<Vec<_>>().join(", ")
 }
 
 fn content<'a>(cx: &Context<'a>, name: &str) -> Vec<(&'a ObjectKey, &'a Known)> {

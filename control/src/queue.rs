@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::draft::Flights;
 use super::index::{Known, World, carries, owner_uids};
+use super::job::tracking;
 use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodFacts;
@@ -158,6 +159,12 @@ pub fn affect(
             queue.extend(daemon_sets(world));
             on_node(world, known.object.name(), queue);
         }
+        // It may no longer adopt an ownerless pod that kept its finalizer for it.
+        "Job" => {
+            let pods = world.pods_alone(known.object.namespace());
+            let tracked = pods.filter(|(_, pod)| tracking::is_tracked(&pod.object));
+            queue.extend(tracked.map(|(key, _)| Work::Collect(key.clone())));
+        }
         _ => {}
     }
     if after.is_none() && matches!(known.kind.kind, "Pod" | "PersistentVolumeClaim") {
@@ -173,7 +180,8 @@ pub fn affect(
 fn concerned(world: &World, key: &ObjectKey, known: &Known, queue: &mut Queue) {
     let object = &known.object;
     let has_owners = !object.list("/metadata/ownerReferences").is_empty();
-    if has_owners || (object.is_deleting() && !object.finalizers().is_empty()) {
+    if has_owners || tracking::is_tracked(object) || (object.is_deleting() && !object.finalizers().is_empty())
+    {
         queue.insert(Work::Collect(key.clone()));
     }
     for owner in owner_uids(object) {
@@ -221,7 +229,7 @@ fn concerned(world: &World, key: &ObjectKey, known: &Known, queue: &mut Queue) {
         }
         "ReplicaSet" if object.controller_uid().is_none() => adopters(world, "Deployment", object, queue),
         "Pod" if object.controller_uid().is_none() => {
-            let kinds = ["ReplicaSet", "StatefulSet", "DaemonSet"];
+            let kinds = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
             kinds.iter().for_each(|kind| adopters(world, kind, object, queue));
         }
         "ControllerRevision" if object.controller_uid().is_none() => {

@@ -13,6 +13,7 @@ mod faults;
 mod figures;
 mod garbage;
 mod indexed_jobs;
+mod job_counts;
 mod jobs;
 mod neighbours;
 mod placement;

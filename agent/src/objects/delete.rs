@@ -235,6 +235,25 @@ mod tests {
     }
 
     #[test]
+    fn only_an_unfinished_pod_of_a_job_is_marked_as_interrupted() {
+        let evict = DeleteOptions { evicts: true, ..DeleteOptions::default() };
+        let force = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
+        for (phase, options, mark, conditions) in [
+            ("Running", DeleteOptions::default(), Some("deleted"), 0),
+            ("Running", evict.clone(), Some("deleted"), 1),
+            ("Running", force.clone(), Some("forced"), 0),
+            ("Succeeded", evict, None, 0),
+            ("Succeeded", force, None, 0),
+        ] {
+            let mut pod = pod("a", phase);
+            pod.set(&["metadata", "finalizers"], json!([control::job_tracking::FINALIZER]));
+            let Verdict::Keep(kept) = verdict(&pod, options) else { unreachable!() };
+            assert_eq!(kept.annotation("skein.dev/interrupted"), mark, "{phase}");
+            assert_eq!(kept.list("/status/conditions").len(), conditions, "{phase}");
+        }
+    }
+
+    #[test]
     fn a_clusters_first_namespaces_stay() {
         let check =
             |kind, name| check_lasting(Target { kind: Kind::by_name(kind).unwrap(), namespace: "", name });

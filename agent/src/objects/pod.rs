@@ -24,9 +24,12 @@ pub fn outlives_finalizers(object: &Object) -> bool {
         && object.0.pointer("/metadata/deletionGracePeriodSeconds") != Some(&json!(0))
 }
 
+fn has_ended(pod: &Object) -> bool {
+    matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
+}
+
 /// Grace of a pod: none where nothing runs.
 pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
-    let ended = matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
     if pod.text("/spec/nodeName").is_empty() {
         return 0;
     }
@@ -35,12 +38,16 @@ pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
         .or_else(|| pod.0.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64));
     let grace = asked.unwrap_or(30).max(0);
     // What has ended needs no time to stop, but its node still has to clean up: the shortest grace that is not none.
-    if ended && grace > 0 { 1 } else { grace }
+    if has_ended(pod) && grace > 0 { 1 } else { grace }
 }
 
-/// By this condition jobs tell a disruption from a failure.
+/// Records that an unfinished pod was interrupted, and whether by an eviction: its Job counts it accordingly.
 pub fn end(pod: &mut Object, options: &DeleteOptions, now: Timestamp) {
     const NAME: &str = "DisruptionTarget";
+    if has_ended(pod) {
+        return;
+    }
+    control::job_tracking::interrupt(pod, !options.evicts && options.grace_period_seconds == Some(0));
     let mut conditions = pod.list("/status/conditions").to_vec();
     let is_told = conditions.iter().any(|found| found["type"] == NAME && found["status"] == "True");
     if !options.evicts || is_told {

@@ -10,10 +10,13 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::policy::Verdict;
+use super::tracking;
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+/// Annotation of a Job with `backoffLimitPerIndex`: counted and ignored failures of each unfinished index. They outlive the pods.
+const HISTORY: &str = "skein.dev/index-failures";
 const VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// Characters of a pod's name before its random end.
 const PREFIX: usize = 58;
@@ -33,6 +36,8 @@ pub struct Progress {
     pub succeeded: Indexes,
     pub failed: Indexes,
     pub active: Indexes,
+    /// Their next pod waits for one that is terminating.
+    reserved: Indexes,
     pub failures: BTreeMap<i64, Failures>,
     /// With this, indexes fail one by one.
     pub limit: Option<i64>,
@@ -49,13 +54,38 @@ impl Progress {
             let indexes = Indexes::parse(job.text(&format!("/status/{field}")), i64::from(i32::MAX));
             indexes.unwrap_or_default().below(completions)
         };
+        let history: BTreeMap<i64, (i64, i64)> =
+            job.annotation(HISTORY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        // The annotation may have been copied from another Job, whose status was not.
+        let history = history.into_iter().filter(|_| tracking::is_incremental(job));
+        let failures =
+            history.map(|(index, (counted, ignored))| (index, Failures { counted, ignored, last: None }));
         Some(Progress {
             completions,
+            failures: failures.collect(),
             succeeded: known("completedIndexes"),
             failed: known("failedIndexes"),
             limit: job.0.pointer("/spec/backoffLimitPerIndex").and_then(Value::as_i64),
             ..Progress::default()
         })
+    }
+
+    /// Stores the failures of unfinished indexes in the job.
+    pub fn save(&self, job: &mut Object) {
+        let open = self.failures.iter().filter(|(index, _)| self.limit.is_some() && !self.is_over(**index));
+        let history: BTreeMap<i64, (i64, i64)> =
+            open.map(|(index, failures)| (*index, (failures.counted, failures.ignored))).collect();
+        if !history.is_empty() && tracking::is_incremental(job) {
+            job.set_annotation(HISTORY, &json!(history).to_string());
+        } else if let Some(annotations) =
+            job.metadata_mut().get_mut("annotations").and_then(Value::as_object_mut)
+        {
+            annotations.remove(HISTORY);
+        }
+    }
+
+    fn is_over(&self, index: i64) -> bool {
+        self.succeeded.contains(index) || self.failed.contains(index)
     }
 
     /// The index of a pod, if the job still has it.
@@ -65,19 +95,18 @@ impl Progress {
     }
 
     pub fn succeed(&mut self, pod: &Object) {
-        if let Some(index) = self.of(pod) {
+        if let Some(index) = self.of(pod).filter(|index| !self.is_over(*index)) {
             self.succeeded.insert(index, index);
         }
     }
 
-    pub fn fail(&mut self, pod: &Object, verdict: &Verdict, at: Timestamp) {
-        let Some(index) = self.of(pod) else { return };
+    pub fn fail(&mut self, pod: &Object, verdict: &Verdict) {
+        let Some(index) = self.of(pod).filter(|index| !self.is_over(*index)) else { return };
         let before = |name: &str| pod.annotation(name).and_then(|text| text.parse().ok()).unwrap_or(0);
         let is_ignored = *verdict == Verdict::Ignore;
         let failures = self.failures.entry(index).or_default();
         failures.counted = failures.counted.max(before(FAILURES) + i64::from(!is_ignored));
         failures.ignored = failures.ignored.max(before(IGNORED) + i64::from(is_ignored));
-        failures.last = failures.last.max(Some(at));
         let is_over =
             self.limit.is_some_and(|limit| failures.counted > limit || *verdict == Verdict::FailIndex);
         if is_over {
@@ -85,11 +114,23 @@ impl Progress {
         }
     }
 
+    /// Notes when a pod failed, for the back-off of its index.
+    pub fn delay(&mut self, pod: &Object, at: Timestamp) {
+        if let Some(failures) = self.of(pod).and_then(|index| self.failures.get_mut(&index)) {
+            failures.last = failures.last.max(Some(at));
+        }
+    }
+
+    /// Keeps the index of a terminating pod from getting another one.
+    pub fn reserve(&mut self, pod: &Object) {
+        if let Some(index) = self.of(pod) {
+            self.reserved.insert(index, index);
+        }
+    }
+
     /// Takes an index for a pod that runs; not one that is taken or over.
     pub fn occupy(&mut self, pod: &Object) -> bool {
-        let taken = |index: &i64| {
-            [&self.active, &self.succeeded, &self.failed].iter().any(|set| set.contains(*index))
-        };
+        let taken = |index: &i64| self.active.contains(*index) || self.is_over(*index);
         let Some(index) = self.of(pod).filter(|index| !taken(index)) else { return false };
         self.active.insert(index, index);
         true
@@ -98,6 +139,7 @@ impl Progress {
     /// Indexes without pod that still have to succeed, lowest first.
     pub fn next(&self, most: usize) -> Vec<i64> {
         let mut taken = self.active.clone();
+        taken.absorb(&self.reserved);
         taken.absorb(&self.succeeded);
         taken.absorb(&self.failed);
         taken.missing(self.completions).take(most).collect()

@@ -27,7 +27,7 @@ const REASONS: [&str; 7] = [
 /// How a job ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    is_success: bool,
+    pub is_success: bool,
     reason: &'static str,
     message: String,
 }

@@ -4,7 +4,6 @@
 //! is lost.
 
 use api::Object;
-use jiff::Timestamp;
 use serde_json::Value;
 
 use super::indexed::Progress;
@@ -28,6 +27,6 @@ pub fn would_replace(job: &Object, pod: &Object) -> bool {
         let succeeded = job.int("/status/succeeded");
         return succeeded < job.0.pointer("/spec/completions").and_then(Value::as_i64).unwrap_or(1);
     };
-    progress.fail(&lost, &verdict, Timestamp::UNIX_EPOCH);
+    progress.fail(&lost, &verdict);
     progress.occupy(&lost)
 }

@@ -1,13 +1,14 @@
 //! A job's pods, sorted and counted.
 //!
-//! Decides which pods run, have succeeded or failed; those lost with their node are removed here and count for nothing. Must not decide
-//! what follows from the counts.
+//! Decides which pods run, and counts each of the others once, in the step that removes its finalizer ([`super::tracking`]). A pod
+//! that is deleted, evicted or lost before it finishes has failed, whatever its exit code. Must not decide what follows from the counts.
 
 use api::Object;
 use jiff::Timestamp;
 
 use super::indexed::Progress;
 use super::policy::{self, Verdict};
+use super::tracking;
 use crate::conditions;
 use crate::index::Known;
 use crate::key::ObjectKey;
@@ -26,6 +27,8 @@ pub struct Pods<'a> {
     pub failed: i64,
     pub ready: i64,
     pub terminating: i64,
+    /// Finished or lost pods that did not fit into this step: the counts are incomplete.
+    pub backlog: i64,
     /// Containers started again in pods that still run.
     pub restarts: i64,
     /// Failures since the last success, and when the last of them was.
@@ -40,47 +43,84 @@ pub struct Pods<'a> {
 impl<'a> Pods<'a> {
     pub fn gather(cx: &Context<'a>, job: &'a Known, step: &mut Step) -> Pods<'a> {
         let mut pods = Pods { progress: Progress::read(&job.object), ..Pods::default() };
-        let (mut failures, mut last_success) = (Vec::new(), None);
-        for (key, known, pod) in cx.world.pods_of(job.object.uid()) {
-            match pod.phase {
-                _ if nodes::is_forfeit(cx, pod) => {
-                    if step.has_room() {
-                        nodes::give_up(cx, (key, known, pod), step);
-                    }
-                }
-                Phase::Succeeded => {
-                    pods.succeeded += 1;
-                    last_success = last_success.max(Some(finished(&known.object)));
-                    pods.progress.iter_mut().for_each(|progress| progress.succeed(&known.object));
-                }
-                Phase::Failed => failures.push(pods.fail(&job.object, &known.object)),
-                _ if pod.deleting => pods.terminating += 1,
-                _ => {
-                    pods.ready += i64::from(pod.is_ready());
-                    pods.restarts += restarts(&known.object);
-                    pods.active.push((key, known, pod));
-                }
+        if !tracking::is_incremental(&job.object) {
+            let finished = cx.world.pods_of(job.object.uid()).filter(|(_, _, pod)| pod.ended());
+            for (_, known, pod) in finished.filter(|(_, known, _)| !tracking::is_tracked(&known.object)) {
+                pods.count(&job.object, &known.object, pod.phase == Phase::Succeeded);
             }
         }
-        failures.retain(|at| last_success.is_none_or(|success| *at > success));
-        pods.in_a_row = u32::try_from(failures.len()).unwrap_or(u32::MAX);
-        pods.last_failure = failures.into_iter().max();
-        // What was counted once stays counted, also when somebody removes the pod.
         pods.succeeded = pods.succeeded.max(job.object.int("/status/succeeded"));
         pods.failed = pods.failed.max(job.object.int("/status/failed"));
+        for pod in cx.world.pods_of(job.object.uid()) {
+            pods.sort(cx, &job.object, pod, step);
+        }
+        pods.note_failures(cx, &job.object);
         pods.sort_by_index();
         pods
     }
 
-    /// Counts a failed pod as its job's policy wants; answers when it ended.
-    fn fail(&mut self, job: &Object, pod: &Object) -> Timestamp {
-        let (at, verdict) = (finished(pod), policy::judge(job, pod));
+    fn sort(&mut self, cx: &Context<'_>, job: &Object, (key, known, pod): Pod<'a>, step: &mut Step) {
+        let is_lost = nodes::is_forfeit(cx, pod);
+        if pod.is_active() && !is_lost {
+            self.ready += i64::from(pod.is_ready());
+            self.restarts += restarts(&known.object);
+            return self.active.push((key, known, pod));
+        }
+        let is_terminating = !is_lost && !tracking::has_stopped(&known.object, pod);
+        let is_awaited = is_terminating && super::awaits_termination(job);
+        self.terminating += i64::from(is_terminating);
+        if is_awaited {
+            self.progress.iter_mut().for_each(|progress| progress.reserve(&known.object));
+        }
+        let is_tracked = tracking::is_tracked(&known.object);
+        if !step.has_room() {
+            self.backlog += i64::from(is_tracked || (is_lost && !pod.deleting));
+        } else if !is_tracked {
+            if is_lost {
+                nodes::give_up(cx, (key, known, pod), step);
+            }
+        } else if is_awaited {
+            step.put_changed(key, known, tracking::annotated(cx, known, pod).object);
+        } else if is_lost || tracking::is_interrupted(&known.object, pod) {
+            let known = tracking::annotated(cx, known, pod);
+            self.count(job, &known.object, false);
+            tracking::release(cx, key, &known, step);
+        } else {
+            self.count(job, &known.object, pod.phase == Phase::Succeeded);
+            tracking::release(cx, key, known, step);
+        }
+    }
+
+    /// Counts one pod; a failed one as its job's policy says.
+    fn count(&mut self, job: &Object, pod: &Object, has_succeeded: bool) {
+        if has_succeeded {
+            self.succeeded += 1;
+            return self.progress.iter_mut().for_each(|progress| progress.succeed(pod));
+        }
+        let verdict = policy::judge(job, pod);
         self.failed += i64::from(verdict != Verdict::Ignore);
-        self.progress.iter_mut().for_each(|progress| progress.fail(pod, &verdict, at));
+        self.progress.iter_mut().for_each(|progress| progress.fail(pod, &verdict));
         if let Verdict::FailJob(why) = verdict {
             self.verdict.get_or_insert(why);
         }
-        at
+    }
+
+    /// Collects the failures that delay the next pod. Deleted and lost pods do not: their program is not at fault.
+    fn note_failures(&mut self, cx: &Context<'_>, job: &Object) {
+        let (mut failures, mut last_success) = (Vec::new(), None);
+        for (_, known, pod) in cx.world.pods_of(job.uid()).filter(|(_, _, pod)| pod.ended() && !pod.deleting)
+        {
+            let at = finished(&known.object);
+            if pod.phase == Phase::Succeeded {
+                last_success = last_success.max(Some(at));
+            } else {
+                failures.push(at);
+                self.progress.iter_mut().for_each(|progress| progress.delay(&known.object, at));
+            }
+        }
+        failures.retain(|at| last_success.is_none_or(|success| *at > success));
+        self.in_a_row = u32::try_from(failures.len()).unwrap_or(u32::MAX);
+        self.last_failure = failures.into_iter().max();
     }
 
     /// With indexes, each counts once: for its success, and for a pod.

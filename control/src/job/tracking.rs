@@ -1,27 +1,160 @@
 //! The finalizer that keeps a Job's pod until it is counted.
+//!
+//! Decides which pods carry it and how it is removed. A pod's count and the removal of its finalizer are one transaction, so no pod
+//! is counted twice or missed. Must not decide what a pod counts as.
 
-use api::Object;
+use api::kinds::Kind;
+use api::{Object, keys};
+use raft_store::Version;
+use serde_json::json;
 
 use crate::conditions::{self, Condition};
+use crate::index::Known;
+use crate::key::{ObjectKey, Uid};
+use crate::pod::PodFacts;
+use crate::step::{Context, Step};
+use crate::{garbage, nodes, queue, removal, template};
 
 /// The finalizer of a pod that its Job has not counted yet.
 pub const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+/// Annotation of a pod that was deleted before it finished. The phase cannot show this: a program may exit with 0 on SIGTERM.
+const INTERRUPTED: &str = "skein.dev/interrupted";
+/// Its value after a forced deletion, which does not wait for the node.
+const FORCED: &str = "forced";
+const DISRUPTION: &str = "DisruptionTarget";
+/// An older leader would never remove the finalizer.
+const TRACKING: Version = Version(5);
+/// The status field that marks a Job whose counts are incremental. It is always empty, because counting is atomic.
+const MARKER: &str = "uncountedTerminatedPods";
 
 /// Whether a pod has yet to be counted.
 pub fn is_tracked(pod: &Object) -> bool {
     pod.finalizers().contains(&FINALIZER)
 }
 
+/// Records on an unfinished pod that it is being deleted.
+pub fn interrupt(pod: &mut Object, is_forced: bool) {
+    if is_tracked(pod) && (is_forced || pod.annotation(INTERRUPTED).is_none()) {
+        pod.set_annotation(INTERRUPTED, if is_forced { FORCED } else { "deleted" });
+    }
+}
+
+/// Whether a pod was deleted or evicted before it finished.
+pub(super) fn is_interrupted(pod: &Object, facts: &PodFacts) -> bool {
+    facts.deleting
+        && (!facts.ended() || pod.annotation(INTERRUPTED).is_some() || conditions::holds(pod, DISRUPTION))
+}
+
+/// Whether there is no need to wait for a terminating pod. One that never started reaches no final phase: for that one, its node
+/// reports that it has seen the deletion and runs no container.
+pub(super) fn has_stopped(pod: &Object, facts: &PodFacts) -> bool {
+    if facts.ended() || facts.node.is_empty() || pod.annotation(INTERRUPTED) == Some(FORCED) {
+        return true;
+    }
+    let lists = ["/status/containerStatuses", "/status/initContainerStatuses"];
+    let runs =
+        lists.iter().flat_map(|list| pod.list(list)).any(|status| !status["state"]["running"].is_null());
+    !runs && pod.int("/status/observedGeneration") >= pod.generation().max(1)
+}
+
 /// The pod with the condition that a `podFailurePolicy` matches for a lost node.
 pub(super) fn disrupted(pod: &Object, time: &str) -> Object {
     let mut pod = pod.clone();
-    if !conditions::holds(&pod, "DisruptionTarget") {
+    if !conditions::holds(&pod, DISRUPTION) {
         let (reason, message) = ("DeletionByPodGC", "The pod's node is not ready");
-        conditions::set(
-            &mut pod,
-            &Condition { name: "DisruptionTarget", status: "True", reason, message },
-            time,
-        );
+        conditions::set(&mut pod, &Condition { name: DISRUPTION, status: "True", reason, message }, time);
     }
     pod
+}
+
+/// An interrupted pod with what is known about the interruption. It is a disruption if the node is lost, unreachable or shutting down.
+pub(super) fn annotated(cx: &Context<'_>, known: &Known, facts: &PodFacts) -> Known {
+    let node = nodes::key(&facts.node).and_then(|key| cx.known(&key));
+    let is_ready = facts.node.is_empty() || node.is_some_and(|node| conditions::holds(&node.object, "Ready"));
+    let mut known = known.clone();
+    if !is_ready || nodes::is_forfeit(cx, facts) {
+        known.object = disrupted(&known.object, &cx.time());
+    }
+    interrupt(&mut known.object, false);
+    known
+}
+
+/// Whether the Job's status counts exactly the pods that lost their finalizer. Otherwise finished pods are counted by listing them.
+pub(super) fn is_incremental(job: &Object) -> bool {
+    job.0["status"][MARKER].is_object()
+}
+
+/// Switches a Job to incremental counts. All its active pods must have the finalizer.
+pub(super) fn start(cx: &Context<'_>, job: &mut Object) {
+    if cx.version >= TRACKING {
+        job.set(&["status", MARKER], json!({}));
+    }
+}
+
+/// Adds the finalizer, where the cluster version allows it.
+pub(super) fn track(cx: &Context<'_>, pod: &mut Object) {
+    if cx.version >= TRACKING && !is_tracked(pod) {
+        let finalizers = [pod.finalizers(), vec![FINALIZER]].concat();
+        pod.set(&["metadata", "finalizers"], json!(finalizers));
+    }
+}
+
+/// Adopts the ownerless pods that the Job selects, and adds the finalizer to active pods that lack it.
+pub(super) fn claim(cx: &Context<'_>, job: &Known, step: &mut Step) {
+    let selector = queue::selector(job);
+    let orphans = cx.world.pods_alone(job.object.namespace()).filter(|(_, pod)| {
+        selector.as_ref().is_some_and(|selector| selector.matches(pod.object.labels()))
+            && (is_tracked(&pod.object) || !pod.object.is_deleting())
+    });
+    let orphans = orphans.map(|(key, pod)| (key, pod, template::adopted(&pod.object, job)));
+    let untracked = cx
+        .world
+        .pods_of(job.object.uid())
+        .filter(|(_, pod, facts)| cx.version >= TRACKING && facts.is_active() && !is_tracked(&pod.object));
+    let untracked = untracked.map(|(key, pod, _)| (key, pod, pod.object.clone()));
+    for (key, pod, mut object) in orphans.chain(untracked) {
+        if !step.has_room() {
+            return;
+        }
+        if pod.pod.as_ref().is_some_and(PodFacts::is_active) {
+            track(cx, &mut object);
+        }
+        step.put(key.clone(), pod.kind, object);
+    }
+}
+
+/// The pod without the finalizer.
+pub(super) fn untracked(known: &Known) -> Known {
+    Known { object: garbage::without_finalizer(&known.object, FINALIZER), ..known.clone() }
+}
+
+/// Removes the finalizer, and completes a deletion that waited for nothing else.
+pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, known: &Known, step: &mut Step) {
+    let Some(facts) = &known.pod else { return };
+    let (known, writes) = (untracked(known), step.writes.len());
+    if nodes::is_forfeit(cx, facts) && facts.controller.is_some() {
+        nodes::give_up(cx, (key, &known, facts), step);
+    } else if facts.deleting && known.object.int("/metadata/deletionGracePeriodSeconds") == 0 {
+        match known.object.finalizers().is_empty() && has_stopped(&known.object, facts) {
+            true => removal::finish(key, &known, step),
+            false => removal::remove(cx, key, &known, step),
+        }
+    }
+    if step.writes.len() == writes {
+        step.put(key.clone(), known.kind, known.object);
+    }
+}
+
+/// Whether a pod has the finalizer although no Job will count it.
+pub(crate) fn is_stray(cx: &Context<'_>, pod: &Object) -> bool {
+    if !is_tracked(pod) {
+        return false;
+    }
+    if let Some(uid) = pod.controller_uid() {
+        let owner = cx.world.by_uid(&Uid::new(uid));
+        return !owner.is_some_and(|(_, job)| job.kind.kind == "Job" && !job.object.is_deleting());
+    }
+    let prefix =
+        Kind::by_name("Job").map(|kind| keys::prefix(kind, Some(pod.namespace()))).unwrap_or_default();
+    !cx.world.below(&prefix).any(|(_, job)| super::is_live(cx, &job.object) && queue::selects(job, pod))
 }

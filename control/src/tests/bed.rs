@@ -276,7 +276,12 @@ impl Bed {
     pub fn nodes_work(&mut self) {
         for pod in self.list("Pod") {
             let waits = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
-            if pod.is_deleting() {
+            if pod.is_deleting() && crate::job_tracking::is_tracked(&pod) {
+                // The node stops it and waits for its job.
+                if matches!(pod.text("/status/phase"), "Pending" | "Running") {
+                    self.change("Pod", pod.name(), |pod| pod.set(&["status", "phase"], json!("Failed")));
+                }
+            } else if pod.is_deleting() {
                 self.remove(&pod);
             } else if waits {
                 self.set_pod(&pod, "Running", true);

@@ -90,12 +90,12 @@ fn a_namespace_goes_when_its_content_is_gone() {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"))
     });
     bed.settle();
-    assert!(
-        bed.list("Deployment").is_empty()
-            && bed.list("ConfigMap").is_empty()
-            && bed.list("Service").is_empty()
-    );
-    assert!(bed.get("Namespace", "default").is_some());
+    assert!(bed.active().is_empty() && bed.list("Pod").len() == 2);
+    assert!(bed.get("ConfigMap", "settings").is_some(), "the rest stays until the pods are gone");
+    let namespace = bed.get("Namespace", "default").unwrap();
+    let condition = |name: &str| crate::conditions::get(&namespace, name).unwrap().clone();
+    assert_eq!(condition("NamespaceDeletionContentFailure")["status"], "False");
+    assert!(condition("NamespaceContentRemaining")["message"].as_str().unwrap().contains("pods (2)"));
     bed.converge();
     let view = bed.view();
     let mut left: Vec<_> =
@@ -115,4 +115,57 @@ fn events_go_after_an_hour() {
     assert_eq!(bed.list("Event").len(), 450);
     bed.pass(120);
     assert_eq!(bed.list("Event").len(), 0);
+}
+
+fn own(bed: &mut Bed, kind: &str, name: &str, owners: &[&str]) {
+    let reference = |owner: &&str| {
+        let uid = bed.get(kind, owner).unwrap().uid().to_string();
+        json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": uid, "blockOwnerDeletion": true})
+    };
+    let references: Vec<_> = owners.iter().map(reference).collect();
+    bed.change(kind, name, |object| object.set(&["metadata", "ownerReferences"], json!(references)));
+}
+
+#[test]
+fn foreground_deletion_of_an_ownership_cycle_ends() {
+    for (kind, nodes) in [("ConfigMap", &[][..]), ("Pod", &[]), ("Pod", &["a"])] {
+        for size in 1..=3 {
+            let mut bed = Bed::new(nodes);
+            let names = &["o0", "o1", "o2"][..size];
+            for name in names {
+                let spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
+                bed.create(kind, json!({"metadata": {"name": name}, "spec": spec}));
+            }
+            (0..size).for_each(|at| own(&mut bed, kind, names[at], &[names[(at + 1) % size]]));
+            bed.converge();
+            bed.delete(kind, "o0", Some("foregroundDeletion"));
+            for _ in 0..size {
+                bed.settle();
+                let released = bed.list("Pod").into_iter().filter(|pod| pod.finalizers().is_empty());
+                released
+                    .filter(|pod| !pod.text("/spec/nodeName").is_empty())
+                    .for_each(|pod| bed.remove(&pod));
+            }
+            assert!(names.iter().all(|name| bed.get(kind, name).is_none()), "{size} of {kind} on {nodes:?}");
+        }
+    }
+}
+
+#[test]
+fn a_cycle_waits_for_its_other_dependents_but_not_for_one_with_a_second_owner() {
+    let mut bed = Bed::new(&[]);
+    for name in ["a", "b", "leaf", "shared", "other"] {
+        let finalizers = if name == "leaf" { json!(["example.com/wait"]) } else { json!([]) };
+        bed.create("ConfigMap", json!({"metadata": {"name": name, "finalizers": finalizers}}));
+    }
+    for (name, owners) in [("a", &["b"][..]), ("b", &["a"]), ("leaf", &["b"]), ("shared", &["a", "other"])] {
+        own(&mut bed, "ConfigMap", name, owners);
+    }
+    bed.delete("ConfigMap", "a", Some("foregroundDeletion"));
+    bed.settle();
+    assert!(bed.get("ConfigMap", "a").is_some() && bed.get("ConfigMap", "b").is_some());
+    bed.delete("ConfigMap", "leaf", None);
+    bed.settle();
+    assert!(bed.get("ConfigMap", "a").is_none() && bed.get("ConfigMap", "b").is_none());
+    assert_eq!(bed.get("ConfigMap", "shared").unwrap().list("/metadata/ownerReferences").len(), 1);
 }

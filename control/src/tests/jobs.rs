@@ -75,18 +75,6 @@ fn a_retry_that_succeeds_completes_the_job() {
 }
 
 #[test]
-fn a_pod_lost_with_its_node_is_no_failure() {
-    let mut bed = Bed::new(&["a", "b"]);
-    job(&mut bed, json!({"backoffLimit": 0}));
-    let node = bed.active()[0].text("/spec/nodeName").to_string();
-    bed.kill_node(&node);
-    bed.settle();
-    assert_eq!(bed.active().len(), 1);
-    assert_ne!(bed.active()[0].text("/spec/nodeName"), node);
-    assert_eq!(bed.get("Job", "j").unwrap().int("/status/failed"), 0);
-}
-
-#[test]
 fn a_deadline_ends_a_job() {
     let mut bed = Bed::new(&["a"]);
     job(&mut bed, json!({"activeDeadlineSeconds": 30}));

@@ -80,7 +80,9 @@ fn a_namespace_with_much_in_it_is_emptied_in_steps() {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"));
     });
     bed.settle();
-    assert!(bed.active().is_empty() && bed.list("ReplicaSet").is_empty());
+    assert!(bed.active().is_empty());
+    bed.converge();
+    assert!(bed.list("ReplicaSet").is_empty());
 }
 
 #[test]

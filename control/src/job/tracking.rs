@@ -58,7 +58,7 @@ pub(super) fn has_stopped(pod: &Object, facts: &PodFacts) -> bool {
 }
 
 /// The pod with the condition that a `podFailurePolicy` matches for a lost node.
-pub(super) fn disrupted(pod: &Object, time: &str) -> Object {
+pub(crate) fn disrupted(pod: &Object, time: &str) -> Object {
     let mut pod = pod.clone();
     if !conditions::holds(&pod, DISRUPTION) {
         let (reason, message) = ("DeletionByPodGC", "The pod's node is not ready");

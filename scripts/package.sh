@@ -31,7 +31,7 @@ printf '#compdef skein\nsource <(skein completion zsh) && $_comps[skein] "$@"\n'
 cargo deb -p cli --locked --no-build --no-strip --fast --deb-version "$version" --output "target/dist/$name.deb" >/dev/null
 
 tar -czf "target/dist/$name.tar.gz" --owner=0 --group=0 --sort=name --mtime="@$SOURCE_DATE_EPOCH" --transform "s|^|$name/|" \
-    LICENSE examples -C "$PWD/$stage" skein -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
+    LICENSE README.md CHANGELOG.md docs examples -C "$PWD/$stage" skein -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
 cp scripts/install.sh target/dist/
 (cd target/dist && sha256sum "$name".* install.sh >SHA256SUMS)
 echo "package: target/dist/$name.deb and .tar.gz, install.sh, SHA256SUMS"

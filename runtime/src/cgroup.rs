@@ -136,14 +136,27 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Takes a pod's shim out of the cgroup of whoever started it: what ends the agent's unit does not reach it. Blocks.
+    /// Moves a pod's shim out of the agent's cgroup, so that stopping the agent's unit does not reach it. Blocks.
     pub fn take_shim(&self, uid: &PodUid, pid: Pid) -> Result<(), CgroupError> {
+        self.take(&self.shim(uid), pid)
+    }
+
+    /// The same for the guard.
+    pub fn take_guard(&self, pid: Pid) -> Result<(), CgroupError> {
+        self.take(&self.guard(), pid)
+    }
+
+    fn take(&self, cgroup: &str, pid: Pid) -> Result<(), CgroupError> {
         for hierarchy in self.hierarchies.iter().filter(|hierarchy| hierarchy.tracks) {
-            let path = below(&hierarchy.mount, &self.shim(uid));
+            let path = below(&hierarchy.mount, cgroup);
             fs::create_dir_all(&path).map_err(|source| CgroupError::Io { path: path.clone(), source })?;
             write(&path.join("cgroup.procs"), &pid.to_string())?;
         }
         Ok(())
+    }
+
+    fn guard(&self) -> String {
+        format!("{}/guard", self.parent)
     }
 
     /// Beside the pod's own: killing the containers spares their shim.
@@ -173,31 +186,45 @@ impl Cgroups {
 
     /// Removes the parent itself where nothing is in it. One that is in use, or that somebody else looks after, stays.
     pub fn remove_parent(&self) {
+        let _ = self.kill(&self.guard()).and_then(|()| self.remove(&self.guard()));
         for directory in self.directories(&self.parent) {
             let _ = fs::remove_dir(directory);
         }
     }
 
-    /// Pauses a container, and returns once all its processes stand still; or lets it go on.
+    pub fn can_freeze(&self) -> bool {
+        self.unified || self.hierarchies.iter().any(|h| h.controllers.iter().any(|c| c == "freezer"))
+    }
+
+    /// Freezes or thaws all containers of a pod, without waiting for the effect. It is independent of [`Cgroups::freeze`]: a
+    /// container runs only if neither it nor its pod is frozen.
+    pub fn freeze_pod(&self, uid: &PodUid, frozen: bool) -> Result<(), CgroupError> {
+        self.set_frozen(&format!("{}/pod{uid}", self.parent), frozen).map(drop)
+    }
+
+    /// Freezes a container and returns once all its processes have stopped; or thaws it.
     pub fn freeze(&self, uid: &PodUid, name: &ContainerName, frozen: bool) -> Result<(), CgroupError> {
-        let (file, words, state, still) = match self.unified {
-            true => ("cgroup.freeze", ["0", "1"], "cgroup.events", "frozen 1"),
-            false => ("freezer.state", ["THAWED", "FROZEN"], "freezer.state", "FROZEN"),
-        };
-        let path = self.container(uid, name);
-        let Some(directory) = self.directories(&path).find(|directory| directory.join(file).exists()) else {
-            return Ok(());
-        };
+        let (state, still) =
+            if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         for _ in 0..KILL_ROUNDS {
-            write(&directory.join(file), words[usize::from(frozen)])?;
-            if !frozen
-                || std::fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still))
-            {
+            let Some(directory) = self.set_frozen(&self.container(uid, name), frozen)? else { return Ok(()) };
+            if !frozen || fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still)) {
                 return Ok(());
             }
             std::thread::sleep(KILL_PAUSE);
         }
         Err(CgroupError::Restless)
+    }
+
+    /// Returns the cgroup's directory in the freezer hierarchy, if it exists.
+    fn set_frozen(&self, path: &str, frozen: bool) -> Result<Option<PathBuf>, CgroupError> {
+        let (file, words) = match self.unified {
+            true => ("cgroup.freeze", ["0", "1"]),
+            false => ("freezer.state", ["THAWED", "FROZEN"]),
+        };
+        let found = self.directories(path).find(|directory| directory.join(file).exists());
+        found.iter().try_for_each(|directory| write(&directory.join(file), words[usize::from(frozen)]))?;
+        Ok(found)
     }
 
     fn kill(&self, path: &str) -> Result<(), CgroupError> {

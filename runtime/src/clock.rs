@@ -68,6 +68,13 @@ pub fn monotonic() -> Instant {
     Instant::now()
 }
 
+/// Milliseconds of CLOCK_BOOTTIME, which counts through suspend and is the same for the agent and the guard.
+pub fn boot_millis() -> u64 {
+    let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).map(Duration::from);
+    // Without a clock every lease counts as expired.
+    time.ok().and_then(|time| u64::try_from(time.as_millis()).ok()).unwrap_or(u64::MAX)
+}
+
 // Howard Hinnant's algorithms; exact for every year that an i64 of nanoseconds reaches.
 fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };

@@ -12,6 +12,7 @@ mod container;
 mod dial;
 mod exec;
 mod executable;
+mod leases;
 mod mounts;
 mod namespaces;
 mod pod;
@@ -47,7 +48,8 @@ use crate::bundle::HostFacts;
 use crate::cgroup::{CgroupError, Cgroups};
 use crate::ids::{ContainerName, PodUid};
 use crate::logs::{LogError, LogOptions, LogReceiver};
-use crate::paths::Paths;
+use crate::paths::{GuardPaths, Paths};
+use crate::shim::guard;
 use crate::state::{ContainerStatus, Event, PodState};
 use images::Digest;
 use images::files;
@@ -125,6 +127,7 @@ pub(crate) struct Inner {
     pub host: HostFacts,
     pub executable: OwnedFd,
     pods: Mutex<BTreeMap<PodUid, Arc<Pod>>>,
+    deadlines: Mutex<guard::Deadlines>,
     events: mpsc::UnboundedSender<Event>,
     _lock: Flock<File>,
 }
@@ -155,7 +158,12 @@ impl Runtime {
         self.inner.find(uid).map(|pod| pod.state())
     }
 
-    /// Removes the cgroup that pods' cgroups are made in, once no pod is left (for a machine that leaves for good).
+    /// Where the agent may keep a copy of a pod's object. It is removed with the sandbox.
+    pub fn document_path(&self, uid: &PodUid) -> PathBuf {
+        self.inner.paths.pod(uid).document()
+    }
+
+    /// Stops the guard and removes the parent of the pods' cgroups. For a node that is reset, once no pod is left.
     pub fn remove_cgroup_parent(&self) {
         self.inner.cgroups.remove_parent();
     }
@@ -217,7 +225,11 @@ impl Inner {
         let cgroups = Cgroups::detect(&config.cgroup_parent)?;
         let host = host_facts(&cgroups);
         let pods = Mutex::default();
-        Ok(Self { config, paths, images, cgroups, host, executable, pods, events, _lock: lock })
+        let shared = GuardPaths::below(&config.run);
+        let deadlines =
+            guard::read(&shared).map_err(|source| OpenError::Io { path: shared.deadlines, source })?;
+        let deadlines = Mutex::new(deadlines);
+        Ok(Self { config, paths, images, cgroups, host, executable, pods, deadlines, events, _lock: lock })
     }
 
     pub fn find(&self, uid: &PodUid) -> Option<Arc<Pod>> {

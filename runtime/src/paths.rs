@@ -35,6 +35,23 @@ impl Paths {
     }
 }
 
+/// The files that the agent and the guard share.
+pub(crate) struct GuardPaths {
+    pub lock: PathBuf,
+    pub deadlines: PathBuf,
+    pub pods: PathBuf,
+}
+
+impl GuardPaths {
+    pub fn below(run: &Path) -> GuardPaths {
+        GuardPaths {
+            lock: run.join("guard.lock"),
+            deadlines: run.join("leases.json"),
+            pods: run.join("pods"),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct PodPaths {
     pub data: PathBuf,
@@ -78,6 +95,11 @@ impl PodPaths {
             data,
             bundle: self.run.join("bundles").join(name.as_str()),
         }
+    }
+
+    /// The agent's copy of the pod's object.
+    pub fn document(&self) -> PathBuf {
+        self.run.join("object.json")
     }
 
     pub fn shm(&self) -> PathBuf {

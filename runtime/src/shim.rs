@@ -6,6 +6,7 @@
 //! another OCI runtime does, as a child with a time limit) and must not decide about restarts.
 
 mod container;
+pub(crate) mod guard;
 mod log;
 mod operation;
 mod pause;
@@ -15,6 +16,7 @@ mod viewers;
 
 pub(crate) use log::numbered;
 
+use std::ffi::CStr;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -35,7 +37,11 @@ const ERRORS: &str = "shim.log";
 /// listens; the shim itself goes on as an orphan of its own session.
 pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
     let args: Vec<String> = args.into_iter().collect();
-    let done = if args == [pause::ARGUMENT] { pause::run() } else { start(args) };
+    let done = match args.as_slice() {
+        [role] if role == pause::ARGUMENT => pause::run(),
+        [role, run, cgroup_parent] if role == guard::ARGUMENT => guard::start(Path::new(run), cgroup_parent),
+        _ => start(args),
+    };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -75,23 +81,29 @@ fn serve(dir: &Path, program: Option<PathBuf>, listener: OwnedFd, tell_ready: Ow
     server::Server::new(dir.to_owned(), program, listener, children).run()
 }
 
-/// Leaves the agent's session and takes over orphans of the containers.
+/// Leaves the agent's session and becomes the parent of the containers' orphans.
 fn settle() -> io::Result<SignalFd> {
-    nix::unistd::setsid()?;
+    detach(c"skein-shim", "-998")?;
     prctl::set_child_subreaper(true)?;
-    prctl::set_name(c"skein-shim")?;
+    let children = SigSet::from(Signal::SIGCHLD);
+    Ok(SignalFd::with_flags(&children, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?)
+}
+
+/// Makes this process a daemon that is independent of the agent.
+fn detach(name: &CStr, oom_score: &str) -> io::Result<()> {
+    nix::unistd::setsid()?;
+    prctl::set_name(name)?;
     std::env::set_current_dir("/")?;
     let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
     nix::unistd::dup2_stdin(&null)?;
     nix::unistd::dup2_stdout(&null)?;
     nix::unistd::dup2_stderr(&null)?;
     debug_assert!(null.as_raw_fd() > 2);
-    let children = SigSet::from(Signal::SIGCHLD);
     let blocked = [Signal::SIGCHLD, Signal::SIGHUP, Signal::SIGINT, Signal::SIGPIPE];
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&SigSet::from_iter(blocked)), None)?;
-    // Among the last to go when memory runs out; refused without CAP_SYS_RESOURCE, which is fine.
-    let _ = fs::write("/proc/self/oom_score_adj", "-998");
-    Ok(SignalFd::with_flags(&children, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?)
+    // Among the last processes that the OOM killer chooses. Needs CAP_SYS_RESOURCE and is optional.
+    let _ = fs::write("/proc/self/oom_score_adj", oom_score);
+    Ok(())
 }
 
 fn parse(args: impl IntoIterator<Item = String>) -> Option<(PathBuf, Option<PathBuf>)> {

@@ -29,6 +29,8 @@ pub enum StartError {
     UnknownPod,
     #[error("the pod has no living shim; create its sandbox again")]
     NoSandbox,
+    #[error("the pod's lease has expired; it starts when the node reaches the cluster again")]
+    Frozen,
     #[error("the container is running already")]
     Running,
     #[error(transparent)]
@@ -63,6 +65,9 @@ impl Runtime {
         let _changing = pod.changing.lock().await;
         if pod.shim().is_none() {
             return Err(StartError::NoSandbox);
+        }
+        if self.inner.is_frozen(uid) {
+            return Err(StartError::Frozen);
         }
         match pod.container(&spec.name).map(|state| state.status) {
             Some(ContainerStatus::Running(_)) => return Err(StartError::Running),
@@ -232,6 +237,10 @@ async fn run(
     }
     if let Some(shares) = pod.spec().cpu_shares {
         inner.cgroups.weigh_pod(uid, shares).map_err(PrepareError::from)?;
+    }
+    // The cgroup exists now, so the guard covers any delay after this check.
+    if inner.is_frozen(uid) {
+        return Err(StartError::Frozen);
     }
     let start = Call::Start { name: spec.name.clone(), limit_ms: inner.limit_ms() };
     match shim.call(start).await? {

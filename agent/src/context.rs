@@ -2,7 +2,7 @@
 //!
 //! Decides nothing. It must not grow logic: what decides lives in the cores.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
@@ -39,6 +39,7 @@ pub struct MemberContext {
     pub objects: Objects,
     pub runtime: Runtime,
     pub fabric: FabricHandle,
+    pub fencing: Fencing,
     pub images: Images,
     pub addresses: Addresses,
     pub passwords: Passwords,
@@ -58,6 +59,24 @@ pub struct MemberContext {
     pub ingress: watch::Sender<Option<Listening>>,
     /// Why it did not follow into the last one that it was told of.
     pub refused_epoch: Mutex<Option<String>>,
+}
+
+/// What the fencing driver shares with the rest of the agent.
+#[derive(Default)]
+pub struct Fencing {
+    pub state: watch::Sender<FencingState>,
+    /// Set when the agent is about to stop.
+    pub is_stopping: watch::Sender<bool>,
+}
+
+#[derive(Default)]
+pub struct FencingState {
+    /// The UIDs of the exclusive pods that may start.
+    pub admitted: BTreeSet<String>,
+    /// How often each pod has been thawed, by UID.
+    pub thaws: BTreeMap<String, u32>,
+    /// The agent is stopping, and no pod has a lease any more.
+    pub is_disarmed: bool,
 }
 
 /// How far the end of the whole machine has come.

@@ -6,6 +6,7 @@ pub(crate) mod build;
 pub(crate) mod disks;
 pub(crate) mod dns;
 pub(crate) mod fabric;
+pub(crate) mod fencing;
 pub(crate) mod images;
 pub(crate) mod ingress;
 pub(crate) mod shutdown;
@@ -106,7 +107,7 @@ fn true_state(cluster: &MemberContext, node: &Object, short: Option<&str>) -> Ob
         .list("/status/conditions")
         .iter()
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-    let tainted = node.list("/spec/taints").iter().any(|taint| taint["key"] == health::UNREACHABLE);
+    let tainted = node.list("/spec/taints").iter().any(health::ends_on_return);
     let goes_down = *cluster.shutdown.borrow() != Stage::Up;
     let is_true = (ready || goes_down) && !tainted;
     let mut new = if is_true { node.clone() } else { health::marked(node, Health::Well, clock::wall()) };

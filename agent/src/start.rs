@@ -479,6 +479,7 @@ async fn start(
         store,
         runtime,
         fabric: fabric::start(network, sources),
+        fencing: Default::default(),
         addresses,
         passwords: Default::default(),
         suspects,
@@ -498,6 +499,7 @@ async fn start(
     spawn(requests::dispatch(cluster.clone(), gossip, incoming));
     serve_api(&cluster, api)?;
     spawn(node::run(cluster.clone()));
+    spawn(node::fencing::run(cluster.clone()));
     spawn(leader::run(cluster.clone()));
     spawn(controllers::run(cluster.clone()));
     spawn(worker::run(cluster.clone(), events));

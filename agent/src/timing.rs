@@ -105,3 +105,9 @@ pub const WATCH_TIMEOUT: Duration = ms(1_800_000);
 pub const EVENT_LIFETIME: Duration = ms(3_600_000);
 /// How long a join token can be used.
 pub const TOKEN_LIFETIME: Duration = ms(3_600_000);
+/// The interval at which a node renews the leases of its fenced pods.
+pub const LEASE_RENEWAL: Duration = ms(1_000);
+/// The timeout of one attempt to renew them, directly or through other members.
+pub const LEASE_READ: Duration = ms(1_500);
+/// How long a stopping agent tries to give up its leases.
+pub const DISARM: Duration = ms(5_000);

@@ -41,3 +41,6 @@ pub use object::Object;
 
 /// The Kubernetes release whose API we follow; `/version` and discovery speak of it.
 pub const KUBERNETES_VERSION: &str = "v1.35.0";
+
+/// The annotation by which a pod, StatefulSet or Job opts out of fencing, with the value `false`.
+pub const FENCING: &str = "skein.dev/fencing";

@@ -132,6 +132,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
             ));
         }
     }
+    causes.extend(fencing("metadata", &object.0["metadata"]));
     for owner in object.list("/metadata/ownerReferences") {
         if ["apiVersion", "kind", "name", "uid"]
             .iter()
@@ -144,6 +145,16 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
         }
     }
     causes
+}
+
+fn fencing(field: &str, metadata: &Value) -> Option<Cause> {
+    let value =
+        metadata["annotations"].get(crate::FENCING).filter(|value| *value != "true" && *value != "false")?;
+    Some(Cause::invalid(
+        &format!("{field}.annotations[{}]", crate::FENCING),
+        value,
+        "must be \"true\" or \"false\"",
+    ))
 }
 
 pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {

@@ -43,7 +43,8 @@ struct Planned {
 #[derive(Debug, Default)]
 struct Group {
     writes: BTreeMap<ObjectKey, Planned>,
-    reads: BTreeMap<ObjectKey, Revision>,
+    /// `None` for an object that must still be absent.
+    reads: BTreeMap<ObjectKey, Option<Revision>>,
     releases: BTreeSet<String>,
     events: Vec<EventRecord>,
 }
@@ -77,7 +78,7 @@ impl Group {
             });
         }
         for (key, revision) in self.reads.iter().filter(|(key, _)| !self.writes.contains_key(*key)) {
-            let expect = Expect::ModRevision(*revision);
+            let expect = revision.map_or(Expect::Absent, Expect::ModRevision);
             transaction.compares.push(Compare { key: Key::from(key.as_str()), expect });
         }
         let releases = self.releases.iter().map(|key| Op::Delete { key: Key::from(key) });
@@ -132,9 +133,7 @@ impl Draft {
             self.of_key.insert(key.clone(), id);
         }
         for key in step.reads.iter().filter(|key| !group.writes.contains_key(*key)) {
-            if let Some(known) = world.get(key) {
-                group.reads.insert(key.clone(), known.revision);
-            }
+            group.reads.insert(key.clone(), world.get(key).map(|known| known.revision));
         }
         self.weight += step.releases.len() * PART;
         group.releases.extend(step.releases.drain(..));

@@ -12,6 +12,10 @@ use serde_json::{Value, json};
 
 /// Taint of a node whose agent does not answer, as Kubernetes names it.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
+/// The taint by which an operator says that an unreachable node is powered off, as Kubernetes names it.
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// Its value when `skein node confirm-dead NAME` has added it. Such a taint is removed when the node returns.
+const CONFIRMED_DEAD: &str = "confirmed-dead";
 /// Reason of a Ready condition that is unknown because of the agent alone.
 pub const AGENT_AWAY: &str = "AgentAway";
 
@@ -41,7 +45,7 @@ impl Health {
             Health::Away => (
                 "Unknown",
                 AGENT_AWAY,
-                "the machine answers and its agent does not: its pods go on, and are replaced after their tolerationSeconds (300 by default). See 'systemctl status skein' there",
+                "the node is up but its agent is unreachable: its pods keep running, and are replaced after their tolerationSeconds (300 by default). Run 'systemctl status skein' on the node",
             ),
             Health::Dead => {
                 ("Unknown", "NodeStatusUnknown", "a majority of the voters cannot reach this node")
@@ -65,7 +69,7 @@ pub fn marked(node: &Object, health: Health, now: Timestamp) -> Object {
     let (status, reason, message) = health.said();
     set_condition(&mut new, "Ready", status, reason, message, now);
     let mut taints = node.list("/spec/taints").to_vec();
-    taints.retain(|taint| taint["key"] != UNREACHABLE);
+    taints.retain(|taint| taint["key"] != UNREACHABLE && (health != Health::Well || !ends_on_return(taint)));
     if health != Health::Well {
         let now = duration::rfc3339(now);
         let taint = |effect| json!({"key": UNREACHABLE, "effect": effect, "timeAdded": now});
@@ -76,6 +80,15 @@ pub fn marked(node: &Object, health: Health, now: Timestamp) -> Object {
         false => new.set(&["spec", "taints"], json!(taints)),
     }
     new
+}
+
+/// Whether a node removes this taint when it is reachable again.
+pub fn ends_on_return(taint: &Value) -> bool {
+    taint["key"] == UNREACHABLE || (taint["key"] == OUT_OF_SERVICE && taint["value"] == CONFIRMED_DEAD)
+}
+
+pub fn is_out_of_service(node: &Object) -> bool {
+    node.list("/spec/taints").iter().any(|taint| taint["key"] == OUT_OF_SERVICE)
 }
 
 /// When a node was last written down as away or dead.

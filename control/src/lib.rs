@@ -20,6 +20,7 @@ mod deployment;
 mod disruption_budget;
 mod draft;
 mod endpoints;
+pub mod fencing;
 mod garbage;
 pub mod health;
 mod index;
@@ -34,6 +35,7 @@ mod removal;
 mod replica_set;
 mod revisions;
 mod scheduler;
+mod silences;
 mod stateful_set;
 mod step;
 mod sweep;
@@ -50,7 +52,6 @@ use jiff::Timestamp;
 use raft_store::{Change, Entry, Version, View};
 
 pub use draft::{Answer, Batch};
-pub use job::retries::would_replace;
 pub use job::tracking as job_tracking;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
@@ -60,6 +61,7 @@ use draft::{Draft, Flights};
 use index::World;
 use key::ObjectKey;
 use queue::{Queue, Turns, Work};
+use silences::Silences;
 use step::{Context, Random, Step, Write};
 
 /// How often one decision acts in one round. More would mean that two controllers undo each other's work.
@@ -85,6 +87,7 @@ pub struct Control {
     authority: String,
     /// The cluster version at the last round.
     version: Version,
+    silences: Silences,
 }
 
 impl Control {
@@ -101,6 +104,7 @@ impl Control {
             brake: false,
             authority: authority.into(),
             version: view.version(),
+            silences: Silences::default(),
         };
         for entry in view.prefix(keys::OBJECTS.as_bytes(), None) {
             control.set(entry.key(), Some(entry));
@@ -119,6 +123,7 @@ impl Control {
 
     /// Takes in one change of the state. What is on its way is read anew when it has arrived.
     pub fn observe(&mut self, change: &Change) {
+        self.silences.observe(change);
         if change.key().starts_with(api_service::MEMBERS.as_bytes()) {
             self.turns.queue.extend(queue::on_member(&self.world));
         }
@@ -182,8 +187,8 @@ impl Control {
     }
 
     fn decide(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
-        let Control { world, brake, random, authority, .. } = self;
-        let cx = Context { world, now, brake: *brake, random, authority, version: view.version() };
+        let Control { world, brake, random, authority, silences, .. } = self;
+        let cx = Context { world, now, brake: *brake, random, authority, version: view.version(), silences };
         match work {
             Work::Node(name) => nodes::reconcile(&cx, name),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],
@@ -280,11 +285,7 @@ impl Control {
         if std::mem::replace(&mut self.brake, brake) == brake {
             return;
         }
-        let silent: Vec<String> =
-            self.world.loads().keys().filter(|node| nodes::is_silent(&self.world, node)).cloned().collect();
-        for node in silent {
-            queue::on_node(&self.world, &node, &mut self.turns.queue);
-        }
+        queue::on_silent_nodes(&self.world, &mut self.turns.queue);
     }
 
     fn wake(&mut self, now: Now) {
@@ -292,11 +293,19 @@ impl Control {
         // The wall clock was set: everything that waits for a time looks at it again.
         if ahead.abs_diff(self.ahead) > CLOCK_DRIFT {
             self.ahead = ahead;
-            self.turns.queue.extend(std::mem::take(&mut self.timers).into_iter().map(|(_, work)| work));
+            std::mem::take(&mut self.timers).into_iter().for_each(|(_, work)| self.fire(work));
         }
         while let Some((_, work)) = self.timers.first().filter(|(at, _)| *at <= now.millis).cloned() {
             self.timers.pop_first();
-            self.turns.queue.insert(work);
+            self.fire(work);
+        }
+    }
+
+    /// A node's timer also concerns the controllers of its pods, which replace them.
+    fn fire(&mut self, work: Work) {
+        match work {
+            Work::Node(node) => queue::on_node(&self.world, &node, &mut self.turns.queue),
+            work => drop(self.turns.queue.insert(work)),
         }
     }
 }

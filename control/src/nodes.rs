@@ -1,8 +1,10 @@
-//! Pods on nodes that do not answer; those of the others are left to their taints ([`super::taints`]).
+//! Pods on unreachable nodes. Those on healthy nodes are subject only to taints ([`super::taints`]).
 //!
-//! Decides when a node counts as lost, what becomes of its pods that no controller replaces, and how long pods stay on a machine whose
-//! agent is away. Controllers replace their own ([`super::replica_set`], [`super::job`] in the transaction that removes the lost ones,
-//! [`super::stateful_set`] after it). Must not decide deaths.
+//! Carries out what [`fate`] decides, and evicts pods from a node whose agent has been down for too long. Controllers give up and replace
+//! their own pods ([`super::replica_set`] and [`super::job`] in one transaction, [`super::stateful_set`] in two). Must not decide
+//! whether a node is dead.
+
+mod fate;
 
 use api::kinds::Kind;
 use api::{Object, containers, keys};
@@ -15,12 +17,14 @@ use super::key::ObjectKey;
 use super::pod::{Phase, PodFacts};
 use super::removal;
 use super::step::{Context, Step};
-use super::taints::{self, Patience};
+use super::taints::{self, Toleration};
+use crate::fencing::policy;
 use crate::health::{self, Health};
+use fate::{Fate, Reason};
 
-/// Seconds that a pod stays on a machine without agent unless it says otherwise, as in Kubernetes.
+/// Seconds that a pod without a toleration stays on a node whose agent is down, as in Kubernetes.
 const TOLERATED: i64 = 300;
-/// Where too many agents are away at once their pods stay; it is looked at again after this.
+/// While too many agents are down at once, eviction is paused and checked again at this interval.
 const HELD: SignedDuration = SignedDuration::from_secs(30);
 
 /// A node's key.
@@ -28,17 +32,17 @@ pub fn key(node: &str) -> Option<ObjectKey> {
     Kind::by_name("Node").map(|kind| ObjectKey::new(kind, "", node))
 }
 
-/// Whether pods bound to this node are lost: its death is written down, or it was removed from the cluster.
+/// Whether the node was declared dead or removed from the cluster. Its pods do not count as ready.
 pub fn is_lost(world: &World, node: &str) -> bool {
     health(world, node) == Health::Dead
 }
 
-/// Whether its agent does not answer, for whichever reason.
+/// Whether the node's agent is unreachable, for whatever reason.
 pub fn is_silent(world: &World, node: &str) -> bool {
     health(world, node) != Health::Well
 }
 
-/// Whether pods that come to this node concern it: its agent is silent, or it has a taint that makes them go.
+/// Whether a change to one of its pods concerns the node: it is unreachable, or has a `NoExecute` taint.
 pub fn is_watched(world: &World, node: &str) -> bool {
     let known = key(node).and_then(|key| world.get(&key));
     known.is_none_or(|known| Health::of(&known.object) != Health::Well || taints::clears(&known.object))
@@ -49,66 +53,72 @@ fn health(world: &World, node: &str) -> Health {
     known.map_or(Health::Dead, |known| Health::of(&known.object))
 }
 
-/// Whether a pod's controller should remove and replace it because its node is lost. What is on its way out anyway
-/// goes even with the brake on: nobody is left to finish it.
-pub fn is_forfeit(cx: &Context<'_>, pod: &PodFacts) -> bool {
-    let lost = !pod.node.is_empty() && !pod.ended() && is_lost(cx.world, &pod.node);
-    lost && (pod.deleting || !cx.brake)
+/// Whether the pod's controller should give it up and replace it, because its node is unreachable.
+pub fn is_forfeit(cx: &Context<'_>, known: &Known) -> bool {
+    known.pod.as_ref().is_some_and(|pod| !pod.ended() && is_given_up(cx, known, pod, pod.deleting))
 }
 
-/// The pods that their owner should remove and replace. Looked for only where a node of theirs is lost.
+/// Whether a pod that somebody wants removed can be removed without its node confirming that it has stopped.
+pub fn is_removable(cx: &Context<'_>, known: &Known) -> bool {
+    known.pod.as_ref().is_some_and(|pod| match pod.ended() {
+        true => !pod.node.is_empty() && is_lost(cx.world, &pod.node),
+        false => is_given_up(cx, known, pod, true),
+    })
+}
+
+fn is_given_up(cx: &Context<'_>, known: &Known, pod: &PodFacts, is_deleting: bool) -> bool {
+    !pod.node.is_empty()
+        && is_silent(cx.world, &pod.node)
+        && fate::of(cx, known, pod, is_deleting) == Fate::GivenUp
+}
+
+/// The pods that their owner should give up and replace.
 pub fn forfeits<'a>(
     cx: &'a Context<'a>,
     owner: &'a str,
 ) -> impl Iterator<Item = (&'a ObjectKey, &'a Known, &'a PodFacts)> {
-    let is_hit = cx.world.counts(owner).any(|(node, _)| !node.is_empty() && is_lost(cx.world, node));
+    let is_hit = cx.world.counts(owner).any(|(node, _)| !node.is_empty() && is_silent(cx.world, node));
     let pods = is_hit.then(|| cx.world.pods_of(owner)).into_iter().flatten();
-    pods.filter(|(_, _, pod)| is_forfeit(cx, pod))
+    pods.filter(|(_, known, _)| is_forfeit(cx, known))
 }
 
-/// Gives a forfeit pod up, for whoever replaces it. One with finalizers stays until they are gone, marked, and counts no more.
+/// Gives up a forfeit pod. One with finalizers keeps its object until they are removed, but no longer counts.
 pub fn give_up(cx: &Context<'_>, (key, known, pod): (&ObjectKey, &Known, &PodFacts), step: &mut Step) {
     let writes = step.writes.len();
     removal::remove(cx, key, known, step);
-    if step.writes.len() == writes {
-        return;
+    if step.writes.len() > writes {
+        let text = format!("Node {} is unreachable: replacing the pod", pod.node);
+        step.warn((known.kind, &known.object), "TaintManagerEviction", text);
     }
-    step.reads.extend(self::key(&pod.node).filter(|node| cx.known(node).is_some()));
-    let text = format!("Node {} does not answer: the pod is replaced", pod.node);
-    step.warn((known.kind, &known.object), "TaintManagerEviction", text);
 }
 
-/// Ends the patience with a machine whose agent is away, pod by pod. They stay marked until that agent, or a death, finishes them.
-fn evict(cx: &Context<'_>, node: &str) -> Vec<Step> {
-    let Some((key, known)) = key(node).and_then(|key| Some((key.clone(), cx.known(&key)?))) else {
-        return Vec::new();
-    };
-    let since = health::since(&known.object).unwrap_or(cx.now.wall);
-    let held = cx.brake || too_many_are_away(cx.world);
-    // A StatefulSet makes no other one before this one is gone: it is better off where it runs.
-    let moves = |pod: &PodFacts| pod.is_active() && matches!(owner(cx, pod), "ReplicaSet" | "Job");
-    let pods = cx.world.pods_on(node).filter(|(_, _, pod)| moves(pod));
-    let steps = pods.filter_map(|(pod_key, pod, facts)| {
-        let mut step = Step::default();
-        // What does not run yet has nothing to go on with.
-        let patience = if facts.phase == Phase::Pending { 0 } else { tolerated_seconds(&pod.object)? };
-        let due = since.checked_add(SignedDuration::from_secs(patience)).ok()?;
-        match () {
-            () if due > cx.now.wall => step.wake_at(due),
-            () if held => step.wake_at(cx.now.wall.checked_add(HELD).ok()?),
-            () => {
-                removal::remove(cx, pod_key, pod, &mut step);
-                step.read(key.clone());
-                let text = format!("The agent of node {node} does not answer: the pod is replaced");
-                step.warn((pod.kind, &pod.object), "TaintManagerEviction", text);
-            }
+/// Evicts a pod from a node whose agent is down, once the pod's toleration ends. It stays terminating until the agent returns or the
+/// node dies.
+fn evict(
+    cx: &Context<'_>,
+    node: &Known,
+    (key, known, pod): (&ObjectKey, &Known, &PodFacts),
+    is_held: bool,
+) -> Option<Step> {
+    let mut step = Step::default();
+    let since = health::since(&node.object).unwrap_or(cx.now.wall);
+    // A pod that has not started has no work to continue.
+    let seconds = if pod.phase == Phase::Pending { 0 } else { tolerated_seconds(&known.object)? };
+    let due = since.checked_add(SignedDuration::from_secs(seconds)).ok()?;
+    match () {
+        () if due > cx.now.wall => step.wake_at(due),
+        () if is_held => step.wake_at(cx.now.wall.checked_add(HELD).ok()?),
+        () => {
+            removal::remove(cx, key, &taints::disrupted(cx, known), &mut step);
+            step.reads.extend(self::key(&pod.node));
+            let text = format!("The agent of node {} is unreachable: replacing the pod", pod.node);
+            step.warn((known.kind, &known.object), "TaintManagerEviction", text);
         }
-        Some(step)
-    });
-    steps.collect()
+    }
+    Some(step)
 }
 
-/// What stops so many agents at once, such as a bad upgrade, is no reason to crowd all pods together on the rest.
+/// When many agents stop at once, as after a bad upgrade, their pods should not crowd onto the remaining nodes.
 fn too_many_are_away(world: &World) -> bool {
     let prefix = Kind::by_name("Node").map(|kind| keys::prefix(kind, None)).unwrap_or_default();
     let (mut all, mut away) = (0, 0);
@@ -119,52 +129,94 @@ fn too_many_are_away(world: &World) -> bool {
     away > (all / 3).max(2)
 }
 
-/// For how long a pod stays on a machine without agent; `None` is for ever.
+/// How long a pod stays on a node whose agent is down; `None` is no limit.
 fn tolerated_seconds(pod: &Object) -> Option<i64> {
     let taint = json!({"key": health::UNREACHABLE, "effect": "NoExecute"});
-    match taints::patience(pod, &taint) {
-        Patience::None => Some(TOLERATED),
-        Patience::Seconds(seconds) => Some(seconds),
-        Patience::Endless => None,
+    match taints::toleration(pod, &taint) {
+        Toleration::None => Some(TOLERATED),
+        Toleration::Seconds(seconds) => Some(seconds),
+        Toleration::Forever => None,
     }
 }
 
-/// Which pods a node's taints remove, and what becomes of those of a lost node that no controller removes.
-pub fn reconcile(cx: &Context<'_>, node: &str) -> Vec<Step> {
-    match health(cx.world, node) {
-        Health::Well => {
-            let known = key(node).and_then(|key| Some((cx.known(&key)?, key)));
-            return known.map_or_else(Vec::new, |(known, key)| taints::evict(cx, &key, known));
-        }
-        Health::Away => return evict(cx, node),
-        Health::Dead => {}
+/// Applies a healthy node's taints, or the fate of each pod on an unreachable node.
+pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
+    let node = key(name).and_then(|key| Some((cx.known(&key)?, key)));
+    let health = health(cx.world, name);
+    if health == Health::Well {
+        return node.map_or_else(Vec::new, |(known, key)| taints::evict(cx, &key, known));
     }
-    let pods = cx.world.pods_on(node).filter(|(_, _, pod)| !(is_replaced(cx, pod) && is_forfeit(cx, pod)));
-    let steps = pods.map(|(key, known, pod)| {
+    let away = node.filter(|_| health == Health::Away).map(|(known, _)| known);
+    let is_held = away.is_some() && (cx.brake || too_many_are_away(cx.world));
+    let steps = cx.world.pods_on(name).filter_map(|found @ (key, known, pod)| {
         let mut step = Step::default();
-        if pod.deleting && known.object.finalizers().is_empty() {
-            step.delete(key.clone());
-        } else if containers::is(&known.object, containers::RESCHEDULE) && !pod.ended() && !cx.brake {
-            let text = format!("Node {node} does not answer: it is started elsewhere");
-            step.warn((known.kind, &known.object), "TaintManagerEviction", text);
-            step.put_changed(key, known, elsewhere(cx, &known.object));
-        } else if pod.is_ready() {
-            let mut kept = known.object.clone();
-            let message = "the node does not answer";
-            for name in ["Ready", "ContainersReady"] {
-                let condition = Condition { name, status: "False", reason: "NodeLost", message };
-                conditions::set(&mut kept, &condition, &cx.time());
+        if pod.ended() {
+            if pod.deleting && away.is_none() && known.object.finalizers().is_empty() {
+                step.delete(key.clone());
             }
-            let text = format!("Node {node} does not answer; nothing replaces this pod");
-            step.warn((known.kind, &known.object), "NodeNotReady", text);
-            step.put_changed(key, known, kept);
+            return Some(step);
         }
-        step
+        let is_replaced = matches!(owner(cx, pod), "ReplicaSet" | "StatefulSet" | "Job");
+        let is_rescheduled = containers::is(&known.object, containers::RESCHEDULE);
+        match (fate::of(cx, known, pod, pod.deleting), away) {
+            (Fate::GivenUp, _) if is_replaced && !pod.deleting => {}
+            (Fate::GivenUp, _) if pod.deleting => removal::remove(cx, key, known, &mut step),
+            (Fate::GivenUp, _) if is_rescheduled => {
+                let text = format!("Node {name} is unreachable: starting the container on another node");
+                step.warn((known.kind, &known.object), "TaintManagerEviction", text);
+                step.reads.extend(self::key(name));
+                step.put_changed(key, known, elsewhere(cx, &known.object));
+            }
+            (Fate::Stays(Reason::Other), Some(node)) if is_replaced && pod.is_active() => {
+                // An exclusive pod gets no replacement while it terminates, so it is better off running.
+                return evict(cx, node, found, is_held)
+                    .filter(|_| !policy::is_exclusive(cx.world, &known.object));
+            }
+            (Fate::Waits(due, _), Some(_)) => step.wake_at(due),
+            (_, Some(_)) => {}
+            (fate, None) => {
+                let reason = match fate {
+                    Fate::Waits(due, reason) => {
+                        step.wake_at(due);
+                        reason
+                    }
+                    Fate::Stays(reason) => reason,
+                    Fate::GivenUp => Reason::Other,
+                };
+                mark_unready(
+                    cx,
+                    found,
+                    if is_replaced || is_rescheduled { reason } else { Reason::Other },
+                    &mut step,
+                );
+            }
+        }
+        Some(step)
     });
     steps.collect()
 }
 
-/// Another pod with the same name, to be placed anew.
+/// The node rewrites the pod's status when it returns.
+fn mark_unready(
+    cx: &Context<'_>,
+    (key, known, pod): (&ObjectKey, &Known, &PodFacts),
+    reason: Reason,
+    step: &mut Step,
+) {
+    if conditions::get(&known.object, "Ready").is_some_and(|ready| ready["reason"] == "NodeLost") {
+        return;
+    }
+    let (mut kept, message) = (known.object.clone(), reason.explain(&pod.node));
+    for name in ["Ready", "ContainersReady"] {
+        let condition = Condition { name, status: "False", reason: "NodeLost", message: &message };
+        conditions::set(&mut kept, &condition, &cx.time());
+    }
+    step.reads.extend(self::key(&pod.node));
+    step.put_changed(key, known, kept);
+    step.warn((known.kind, &known.object), "NodeNotReady", message);
+}
+
+/// A new pod with the same name, to be scheduled again.
 fn elsewhere(cx: &Context<'_>, pod: &Object) -> Object {
     let mut new = pod.clone();
     new.set(&["metadata", "uid"], json!(cx.random.uid()));
@@ -174,11 +226,6 @@ fn elsewhere(cx: &Context<'_>, pod: &Object) -> Object {
         spec.remove("nodeName");
     }
     new
-}
-
-/// Whether its controller makes another one elsewhere.
-fn is_replaced(cx: &Context<'_>, pod: &PodFacts) -> bool {
-    matches!(owner(cx, pod), "ReplicaSet" | "StatefulSet" | "Job")
 }
 
 /// The kind of its controller; empty if there is none.

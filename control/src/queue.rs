@@ -158,6 +158,10 @@ pub fn affect(
             queue.extend(api_service());
             queue.extend(daemon_sets(world));
             on_node(world, known.object.name(), queue);
+            // A pod that was pinned to an unreachable node may now fit this one.
+            if before.map(|node| node.object.labels()) != after.map(|node| node.object.labels()) {
+                on_silent_nodes(world, queue);
+            }
         }
         // It may no longer adopt an ownerless pod that kept its finalizer for it.
         "Job" => {
@@ -358,6 +362,12 @@ pub fn on_node(world: &World, node: &str, queue: &mut Queue) {
         queue.extend(owner.and_then(|(key, known)| controller(key, known)));
         counted_by(world, Some(known), None, queue);
     }
+}
+
+/// Everything that the pods of unreachable nodes concern.
+pub fn on_silent_nodes(world: &World, queue: &mut Queue) {
+    let silent = world.loads().keys().filter(|node| nodes::is_silent(world, node));
+    silent.for_each(|node| on_node(world, node, queue));
 }
 
 fn in_namespace(world: &World, object: &Object, queue: &mut Queue) {

@@ -7,6 +7,7 @@ use api::duration::rfc3339;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
+use super::fencing;
 use super::index::Known;
 use super::key::ObjectKey;
 use super::nodes;
@@ -16,17 +17,20 @@ use super::step::{Context, Step};
 const ADDRESSES: &str = "a/ip/";
 const PORTS: &str = "a/port/";
 
-/// Removes an object, or begins to.
+/// Removes an object, or starts its deletion.
 pub fn remove(cx: &Context<'_>, key: &ObjectKey, known: &Known, step: &mut Step) {
-    let lost =
-        known.pod.as_ref().is_some_and(|pod| !pod.node.is_empty() && nodes::is_lost(cx.world, &pod.node));
-    let grace = if lost { 0 } else { grace_seconds(&known.object, known) };
-    if grace == 0 && known.object.finalizers().is_empty() && known.kind.kind != "Namespace" {
-        return finish(key, known, step);
-    }
-    if !known.object.is_deleting() {
+    let is_lost = nodes::is_removable(cx, known);
+    let grace = if is_lost { 0 } else { grace_seconds(cx, known) };
+    let is_final = grace == 0 && known.object.finalizers().is_empty() && known.kind.kind != "Namespace";
+    if is_final {
+        finish(key, known, step);
+    } else if !known.object.is_deleting() || (is_lost && !fencing::is_given_up(&known.object)) {
         step.put(key.clone(), known.kind, leaving(known, grace, cx.now.wall));
+    } else {
+        return;
     }
+    // If the node has returned in the meantime, the transaction fails.
+    step.reads.extend(known.pod.as_ref().filter(|_| is_lost).and_then(|pod| nodes::key(&pod.node)));
 }
 
 /// Removes an object with what it held.
@@ -58,13 +62,16 @@ fn leaving(known: &Known, grace: i64, now: Timestamp) -> Object {
 }
 
 /// None where nothing runs; what has ended still has to be cleaned up by its node.
-fn grace_seconds(object: &Object, known: &Known) -> i64 {
+fn grace_seconds(cx: &Context<'_>, known: &Known) -> i64 {
+    let object = &known.object;
     let Some(pod) = &known.pod else { return 0 };
     let asked = object.0.pointer("/spec/terminationGracePeriodSeconds").and_then(serde_json::Value::as_i64);
     let grace = asked.unwrap_or(30).max(0);
     match () {
         () if pod.node.is_empty() => 0,
         () if pod.ended() && grace > 0 => 1,
+        // Without a grace period the object would disappear before its node has stopped the pod.
+        () if grace == 0 && !pod.ended() && fencing::is_exclusive(cx.world, object) => 1,
         () => grace,
     }
 }

@@ -172,10 +172,10 @@ fn make(cx: &Context<'_>, set: &Known, missing: i64, step: &mut Step) -> i64 {
 fn remove_some(cx: &Context<'_>, set: &Known, surplus: usize, step: &mut Step) {
     let pods = cx.world.pods_of(set.object.uid());
     let mut active: Vec<Pod<'_>> =
-        pods.filter(|pod| pod.2.is_active() && !nodes::is_forfeit(cx, pod.2)).collect();
+        pods.filter(|pod| pod.2.is_active() && !nodes::is_forfeit(cx, pod.1)).collect();
     let doubled: BTreeMap<&str, i64> =
         cx.world.counts(set.object.uid()).map(|(node, count)| (node, count.active)).collect();
-    active.sort_by_cached_key(|(key, known, pod)| dispensable(cx, known, pod, &doubled, key));
+    active.sort_by_cached_key(|(key, known, pod)| dispensable(cx, set, (key, known, pod), &doubled));
     for (key, known, _) in active.into_iter().take(surplus) {
         if !step.has_room() {
             return;
@@ -189,6 +189,7 @@ type Rank = (
     bool,
     bool,
     bool,
+    bool,
     i64,
     std::cmp::Reverse<i64>,
     std::cmp::Reverse<Timestamp>,
@@ -196,14 +197,16 @@ type Rank = (
     ObjectKey,
 );
 
-/// Who goes first is least: without a node, not running, not ready, cheap, most doubled on its node, youngest.
+/// The pod with the lowest rank is removed first: unscheduled, not running, not ready, not available, cheap to delete, on the most
+/// crowded node, youngest.
 fn dispensable(
     cx: &Context<'_>,
-    known: &Known,
-    pod: &PodFacts,
+    set: &Known,
+    (key, known, pod): Pod<'_>,
     doubled: &BTreeMap<&str, i64>,
-    key: &ObjectKey,
 ) -> Rank {
+    let seconds = set.object.int("/spec/minReadySeconds");
+    let is_available = seconds == 0 || pod.available_from(seconds).is_some_and(|at| at <= cx.now.wall);
     let cost = known.object.annotation("controller.kubernetes.io/pod-deletion-cost");
     let here = doubled.get(pod.node.as_str()).copied().unwrap_or(0);
     let ready = pod.is_ready() && !nodes::is_lost(cx.world, &pod.node);
@@ -211,6 +214,7 @@ fn dispensable(
         !pod.node.is_empty(),
         pod.phase == Phase::Running,
         ready,
+        is_available,
         cost.and_then(|cost| cost.parse().ok()).unwrap_or(0),
         std::cmp::Reverse(here),
         std::cmp::Reverse(pod.ready_since.unwrap_or(Timestamp::MAX)),

@@ -12,6 +12,7 @@ use raft_store::{Value, Version};
 
 use super::index::{Known, World};
 use super::key::ObjectKey;
+use super::silences::Silences;
 
 /// The time of one round of planning.
 #[derive(Debug, Clone, Copy)]
@@ -70,6 +71,7 @@ pub struct Context<'a> {
     pub authority: &'a str,
     /// The cluster version. Every object is reconciled again when it is raised.
     pub version: Version,
+    pub silences: &'a Silences,
 }
 
 impl<'a> Context<'a> {

@@ -23,26 +23,27 @@ fn is_clearing(taint: &Value) -> bool {
     taint["effect"] == "NoExecute"
 }
 
-/// For how many seconds a pod stays in spite of a taint.
+/// How long a pod tolerates a taint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum Toleration {
     None,
     Seconds(i64),
-    Endless,
+    Forever,
 }
 
-/// The first toleration that fits counts.
-pub fn patience(pod: &Object, taint: &Value) -> Patience {
-    let fits = |toleration: &&Value| tolerates(toleration, taint);
-    match pod.list("/spec/tolerations").iter().find(fits) {
-        None => Patience::None,
-        Some(toleration) => {
-            toleration["tolerationSeconds"].as_i64().map_or(Patience::Endless, Patience::Seconds)
-        }
+impl From<Option<&Value>> for Toleration {
+    fn from(toleration: Option<&Value>) -> Toleration {
+        let Some(toleration) = toleration else { return Toleration::None };
+        toleration["tolerationSeconds"].as_i64().map_or(Toleration::Forever, Toleration::Seconds)
     }
 }
 
-/// Removes the pods whose time on this node is over. The first look at a taint dates it, if somebody's patience ends.
+/// The first matching toleration applies.
+pub fn toleration(pod: &Object, taint: &Value) -> Toleration {
+    pod.list("/spec/tolerations").iter().find(|toleration| tolerates(toleration, taint)).into()
+}
+
+/// Evicts the pods whose toleration has ended. A taint without `timeAdded` gets one if a toleration depends on it.
 pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Known) -> Vec<Step> {
     let taints = node.object.list("/spec/taints").iter().filter(|taint| is_clearing(taint));
     let taints: Vec<&Value> = taints.collect();
@@ -52,10 +53,10 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Known) -> Vec<Step> {
     }
     let pods = cx.world.pods_on(node.object.name());
     for (pod_key, pod, _) in pods.filter(|(_, _, pod)| pod.is_active()) {
-        let ends = taints.iter().filter_map(|taint| match patience(&pod.object, taint) {
-            Patience::None => Some((cx.now.wall, *taint)),
-            Patience::Endless => None,
-            Patience::Seconds(seconds) => {
+        let ends = taints.iter().filter_map(|taint| match toleration(&pod.object, taint) {
+            Toleration::None => Some((cx.now.wall, *taint)),
+            Toleration::Forever => None,
+            Toleration::Seconds(seconds) => {
                 is_undated |= time(&taint["timeAdded"]).is_none();
                 let since = time(&taint["timeAdded"]).unwrap_or(cx.now.wall);
                 let since = since.max(time(&pod.object.0["metadata"]["creationTimestamp"])?);
@@ -102,7 +103,7 @@ fn dated(cx: &Context<'_>, key: &ObjectKey, node: &Known) -> Step {
 }
 
 /// The pod with the condition by which jobs tell a disruption from a failure.
-fn disrupted(cx: &Context<'_>, pod: &Known) -> Known {
+pub fn disrupted(cx: &Context<'_>, pod: &Known) -> Known {
     let mut pod = pod.clone();
     let message = "Taint manager: deleting due to NoExecute taint";
     let condition =

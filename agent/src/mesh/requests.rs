@@ -130,6 +130,7 @@ async fn answer(
         Request::Examine { revision, newcomer } => Response::Findings(
             serde_json::to_vec(&crate::doctor::here(&cluster, revision, newcomer).await).unwrap_or_default(),
         ),
+        Request::ConfirmLeases => crate::node::fencing::confirm(&cluster, from).await,
         Request::Marks => consistency::own(&cluster).await,
         Request::NetworkFollows { revision } => leaving::answer(&cluster, revision).await,
         Request::Replace { signing_request, life, place, why } => {

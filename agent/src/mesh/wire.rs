@@ -98,6 +98,8 @@ pub enum Request {
     Commit(Vec<u8>),
     /// What is wrong with you, and on the way to the others; or only on the way to a newcomer? From cluster version 4 on.
     Examine { revision: u64, newcomer: Option<u64> },
+    /// Confirm the sender's leases with a linearizable read; answered by `Leases`. From cluster version 5 on.
+    ConfirmLeases,
 }
 
 /// What a client wants of a container.
@@ -224,6 +226,8 @@ pub enum Response {
     Committed(String),
     /// Those of `doctor`, JSON.
     Findings(Vec<u8>),
+    /// A `control::fencing::Record`, JSON.
+    Leases(String),
 }
 
 /// Sent before a `JoinRequest` by a machine that speaks the second version of the protocol: the cluster versions its binary supports.

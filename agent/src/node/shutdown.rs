@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::context::{MemberContext, Stage};
+use crate::node::fencing;
 use crate::node::worker::pods;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, decode_object};
@@ -31,6 +32,8 @@ pub async fn run(cluster: Arc<MemberContext>) {
     if told.recv().await.is_some() {
         if clock::blocking(machine_goes_down).await.unwrap_or(false) {
             end_pods(&cluster).await;
+        } else {
+            fencing::disarm(&cluster).await;
         }
         std::process::exit(0);
     }

@@ -10,53 +10,31 @@ pub(crate) mod plan;
 pub(crate) mod pod_task;
 pub(crate) mod probes;
 pub(crate) mod probing;
+mod replaced;
+mod shared;
 pub(crate) mod spec;
 pub(crate) mod status;
 mod volumes;
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api::kinds::Kind;
 use api::{Object, keys};
-use raft_store::{Revision, View};
+use control::fencing::is_given_up;
+use control::health::Health;
+use raft_store::{Entry, Revision, View};
 use runtime::Events;
 use runtime::ids::PodUid;
 use runtime::state::Event;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tracing::info;
 
-use crate::clock::spawn;
+use crate::clock::{self, spawn};
 use crate::context::MemberContext;
 use crate::node::fabric::networks::Networks;
 use crate::objects::decode_object;
-
-/// Wakes the task of a pod when its containers did something.
-#[derive(Default)]
-pub struct Wakes(Mutex<HashMap<PodUid, Arc<Notify>>>);
-
-impl Wakes {
-    fn of(&self, uid: &PodUid) -> Arc<Notify> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(uid.clone()).or_default().clone()
-    }
-
-    fn forget(&self, uid: &PodUid) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
-    }
-
-    /// The pod of a build's step has no task.
-    fn wake(&self, uid: &PodUid) {
-        if let Some(notify) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(uid) {
-            notify.notify_one();
-        }
-    }
-
-    fn wake_all(&self) {
-        for notify in self.0.lock().unwrap_or_else(PoisonError::into_inner).values() {
-            notify.notify_one();
-        }
-    }
-}
+use shared::Shared;
 
 /// The row of pods.
 pub fn pods() -> &'static Kind {
@@ -65,14 +43,22 @@ pub fn pods() -> &'static Kind {
 
 struct Worker {
     cluster: Arc<MemberContext>,
-    wakes: Arc<Wakes>,
+    shared: Arc<Shared>,
+    /// Whether the store showed this node as unreachable at the last change that was applied.
+    is_unreachable: bool,
     tasks: BTreeMap<PodUid, watch::Sender<Option<Object>>>,
 }
 
 /// Runs the node's pods until the process ends.
 pub async fn run(cluster: Arc<MemberContext>, mut events: Events) {
-    let wakes = Arc::new(Wakes::default());
-    let mut worker = Worker { cluster: cluster.clone(), wakes: wakes.clone(), tasks: BTreeMap::new() };
+    let shared = Arc::new(Shared::default());
+    let mut worker = Worker {
+        cluster: cluster.clone(),
+        shared: shared.clone(),
+        is_unreachable: true,
+        tasks: BTreeMap::new(),
+    };
+    let mut fencing = cluster.fencing.state.subscribe();
     let mut views = cluster.store.objects();
     let mut shutdown = cluster.shutdown.subscribe();
     // A replica that has not caught up yet would show pods of the past: wait for a leader's word first.
@@ -81,10 +67,11 @@ pub async fn run(cluster: Arc<MemberContext>, mut events: Events) {
     loop {
         tokio::select! {
             event = events.recv() => match event {
-                Some(Event::ContainerExited { uid, .. } | Event::ShimLost { uid }) => wakes.wake(&uid),
+                Some(Event::ContainerExited { uid, .. } | Event::ShimLost { uid }) => shared.wake(&uid),
                 None => return,
             },
-            _ = shutdown.changed() => wakes.wake_all(),
+            _ = shutdown.changed() => shared.wake_all(),
+            _ = fencing.changed() => shared.wake_all(),
             changed = views.changed() => {
                 if changed.is_err() {
                     return;
@@ -104,8 +91,11 @@ impl Worker {
         // Those that should be here first: a task that began without its object would take the pod for one to be removed.
         self.take_all(&view);
         for state in self.cluster.runtime.pods().await {
-            if !self.tasks.contains_key(&state.spec.uid) {
-                self.set(state.spec.uid, None);
+            let uid = state.spec.uid;
+            if !self.tasks.contains_key(&uid) {
+                let saved = std::fs::read(self.cluster.runtime.document_path(&uid)).ok();
+                self.mark_replaced(&uid, saved.and_then(|saved| Object::from_slice(&saved).ok()));
+                self.set(uid, None);
             }
         }
         view.revision()
@@ -136,9 +126,12 @@ impl Worker {
     fn take_all(&mut self, view: &View) {
         let wanted = self.own(view);
         let gone: Vec<PodUid> = self.tasks.keys().filter(|uid| !wanted.contains_key(uid)).cloned().collect();
+        // Without the history, any of them may have been deleted while this node was unreachable.
         for uid in gone {
+            self.mark_replaced(&uid, self.last_known(&uid));
             self.set(uid, None);
         }
+        self.is_unreachable = is_unreachable(view.get(self.node_key().as_bytes()));
         for (uid, pod) in wanted {
             self.set(uid, Some(pod));
         }
@@ -154,22 +147,21 @@ impl Worker {
         };
         let images = keys::prefix(crate::node::images::images(), None);
         let files = ["o/core/configmaps/", "o/core/secrets/"];
-        let mut touched: Vec<(Option<Object>, Option<Object>)> = Vec::new();
+        let node = self.node_key();
         for change in changes {
+            if change.key() == node.as_bytes() {
+                self.is_unreachable = is_unreachable(change.after.as_ref());
+            }
             if change.key().starts_with(prefix.as_bytes()) {
-                let object = |entry: &Option<raft_store::Entry>| {
-                    entry.as_ref().and_then(|entry| decode_object(entry).ok())
-                };
-                touched.push((object(&change.before), object(&change.after)));
+                let object =
+                    |entry: &Option<Entry>| entry.as_ref().and_then(|entry| decode_object(entry).ok());
+                self.apply(object(&change.before), object(&change.after));
             }
             images_changed |= change.key().starts_with(images.as_bytes())
                 || files.iter().any(|prefix| change.key().starts_with(prefix.as_bytes()));
         }
-        for (before, after) in touched {
-            self.apply(before, after);
-        }
         if images_changed {
-            self.wakes.wake_all();
+            self.shared.wake_all();
         }
         view.revision()
     }
@@ -179,6 +171,12 @@ impl Worker {
         let before_uid = before.filter(|object| here(object)).map(|object| object.uid().to_string());
         let after = after.filter(|object| here(object));
         let after_uid = after.as_ref().map(|object| object.uid().to_string());
+        if self.is_unreachable
+            && (before_uid != after_uid || after.as_ref().is_some_and(is_given_up))
+            && let Some(Ok(uid)) = before_uid.as_deref().map(PodUid::new)
+        {
+            self.mark_replaced(&uid, self.last_known(&uid));
+        }
         if let Some(uid) = before_uid.filter(|uid| Some(uid) != after_uid.as_ref())
             && let Ok(uid) = PodUid::new(uid)
         {
@@ -191,6 +189,21 @@ impl Worker {
         }
     }
 
+    fn node_key(&self) -> String {
+        Kind::by_name("Node").map(|kind| keys::object(kind, "", self.cluster.name())).unwrap_or_default()
+    }
+
+    fn last_known(&self, uid: &PodUid) -> Option<Object> {
+        self.tasks.get(uid).filter(|task| !task.is_closed())?.borrow().clone()
+    }
+
+    /// Grants a graceful stop to a pod that was given up during a partition. A fenced pod gets none: its replacement may be running.
+    fn mark_replaced(&self, uid: &PodUid, pod: Option<Object>) {
+        if let Some(pod) = pod.filter(|_| !self.cluster.runtime.deadlines().contains_key(uid)) {
+            self.shared.replaced.add(uid, pod, clock::wall());
+        }
+    }
+
     fn set(&mut self, uid: PodUid, pod: Option<Object>) {
         self.tasks.retain(|_, sender| !sender.is_closed());
         if let Some(sender) = self.tasks.get(&uid) {
@@ -198,15 +211,19 @@ impl Worker {
             return;
         }
         let (sender, receiver) = watch::channel(pod);
-        let task = pod_task::PodTask::new(self.cluster.clone(), uid.clone(), receiver, self.wakes.of(&uid));
-        let (wakes, cluster, name) = (self.wakes.clone(), self.cluster.clone(), uid.clone());
-        info!(pod = %uid.as_str(), "takes up a pod");
+        let task = pod_task::PodTask::new(self.cluster.clone(), uid.clone(), receiver, self.shared.clone());
+        let (shared, cluster, name) = (self.shared.clone(), self.cluster.clone(), uid.clone());
+        info!(pod = %uid.as_str(), "starting the pod's task");
         spawn(async move {
             task.run().await;
             // One that was kept for a pod that never came up again.
             cluster.addresses.take_back(name.as_str());
-            wakes.forget(&name);
+            shared.forget(&name);
         });
         self.tasks.insert(uid, sender);
     }
+}
+
+fn is_unreachable(node: Option<&Entry>) -> bool {
+    node.and_then(|entry| decode_object(entry).ok()).is_none_or(|node| Health::of(&node) != Health::Well)
 }

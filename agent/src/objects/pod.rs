@@ -36,7 +36,10 @@ pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
     let asked = options
         .grace_period_seconds
         .or_else(|| pod.0.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64));
-    let grace = asked.unwrap_or(30).max(0);
+    // Only a forced deletion may free the place of a pod that could be exclusive before its node has stopped it.
+    let waits =
+        options.grace_period_seconds.is_none() && !has_ended(pod) && control::fencing::may_be_exclusive(pod);
+    let grace = asked.unwrap_or(30).max(i64::from(waits));
     // What has ended needs no time to stop, but its node still has to clean up: the shortest grace that is not none.
     if has_ended(pod) && grace > 0 { 1 } else { grace }
 }

@@ -71,6 +71,7 @@ pub(super) fn immutable(old: &Object, new: &Object, fields: &[&str]) -> Vec<Caus
 
 pub(super) fn template(spec: &Value) -> Vec<Cause> {
     let mut causes = super::labels("spec.template.labels", spec.pointer("/template/metadata/labels"));
+    causes.extend(super::fencing("spec.template.metadata", &spec["template"]["metadata"]));
     causes.extend(pod::check_spec("spec.template.spec", &spec["template"]["spec"]));
     causes
 }

@@ -60,7 +60,7 @@ impl<'a> Pods<'a> {
     }
 
     fn sort(&mut self, cx: &Context<'_>, job: &Object, (key, known, pod): Pod<'a>, step: &mut Step) {
-        let is_lost = nodes::is_forfeit(cx, pod);
+        let is_lost = nodes::is_forfeit(cx, known);
         if pod.is_active() && !is_lost {
             self.ready += i64::from(pod.is_ready());
             self.restarts += restarts(&known.object);

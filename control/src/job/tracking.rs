@@ -72,7 +72,7 @@ pub(super) fn annotated(cx: &Context<'_>, known: &Known, facts: &PodFacts) -> Kn
     let node = nodes::key(&facts.node).and_then(|key| cx.known(&key));
     let is_ready = facts.node.is_empty() || node.is_some_and(|node| conditions::holds(&node.object, "Ready"));
     let mut known = known.clone();
-    if !is_ready || nodes::is_forfeit(cx, facts) {
+    if !is_ready || nodes::is_forfeit(cx, &known) {
         known.object = disrupted(&known.object, &cx.time());
     }
     interrupt(&mut known.object, false);
@@ -132,7 +132,7 @@ pub(super) fn untracked(known: &Known) -> Known {
 pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, known: &Known, step: &mut Step) {
     let Some(facts) = &known.pod else { return };
     let (known, writes) = (untracked(known), step.writes.len());
-    if nodes::is_forfeit(cx, facts) && facts.controller.is_some() {
+    if nodes::is_forfeit(cx, &known) && facts.controller.is_some() {
         nodes::give_up(cx, (key, &known, facts), step);
     } else if facts.deleting && known.object.int("/metadata/deletionGracePeriodSeconds") == 0 {
         match known.object.finalizers().is_empty() && has_stopped(&known.object, facts) {

@@ -307,7 +307,11 @@ impl Bed {
         panic!("the cluster does not come to rest");
     }
 
+    /// The node dies with its guard armed.
     pub fn kill_node(&mut self, name: &str) {
+        if let Some(update) = crate::fencing::Leases::new(name, [].into()).renew(0, &self.view(), true) {
+            self.store(&update.node);
+        }
         self.change("Node", name, |node| {
             node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]));
         });

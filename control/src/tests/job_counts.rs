@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::bed::Bed;
 use crate::conditions::{self, Condition};
+use crate::job::retries::would_replace;
 use crate::job_tracking::{FINALIZER, interrupt, is_tracked};
 use crate::step::Random;
-use crate::would_replace;
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 

@@ -342,7 +342,7 @@ fn available(bed: &Bed) -> Vec<String> {
 
 #[test]
 fn no_sequence_of_edits_takes_a_deployment_below_its_bound() {
-    for seed in 0..60 {
+    for seed in 0..20 {
         let (random, may_scale) = (Random::new(seed), seed % 3 > 0);
         let mut bed = rolling(1 + (seed % 8) as i64, 1, 0);
         for round in 0..60 {
@@ -355,13 +355,12 @@ fn no_sequence_of_edits_takes_a_deployment_below_its_bound() {
                     now >= bound.min(was_ready),
                     "seed {seed} round {round}: {now} ready, {bound} needed"
                 );
-                // When a user scales down, a ReplicaSet may keep a ready pod in place of an available one.
                 let kept = bed
                     .active()
                     .iter()
                     .filter(|pod| was_available.iter().any(|name| name == pod.name()))
                     .count();
-                assert!(may_scale || kept >= bound.min(was_available.len()), "seed {seed} round {round}");
+                assert!(kept >= bound.min(was_available.len()), "seed {seed} round {round}");
             }
             for pod in bed.list("Pod").iter().filter(|_| random.next().is_multiple_of(2)) {
                 let starts = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();

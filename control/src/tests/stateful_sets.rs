@@ -249,7 +249,7 @@ fn a_pod_of_a_dead_machine_is_gone_before_its_name_comes_back() {
     let lost = bed.active().remove(0);
     bed.brake = true;
     bed.kill_node(lost.text("/spec/nodeName"));
-    bed.settle();
+    bed.pass(60);
     assert_eq!(bed.get("Pod", "web-0").unwrap().uid(), lost.uid());
     assert_eq!(status(&bed, "readyReplicas"), 1);
     bed.brake = false;

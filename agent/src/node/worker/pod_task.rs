@@ -2,6 +2,7 @@
 //!
 //! Decides only how long to wait after an action failed. It must not act without the plan.
 
+mod admission;
 mod around;
 mod by_hand;
 mod hooks;
@@ -24,6 +25,7 @@ use super::host_ports::{self, OwnPorts};
 use super::plan::{self, ContainerFact, Facts, Step};
 use super::probes::{Effect, Input, Probes, Running, Which};
 use super::probing;
+use super::shared::Shared;
 use super::status::{self, Waiting};
 use super::{claims, pods, spec};
 use crate::clock;
@@ -46,6 +48,13 @@ pub struct PodTask {
     uid: PodUid,
     pod: watch::Receiver<Option<Object>>,
     wake: Arc<Notify>,
+    shared: Arc<Shared>,
+    /// The runtime has a copy of the pod's object.
+    is_saved: bool,
+    /// How often the pod has been thawed.
+    thaws: u32,
+    /// The failure that was logged last; it is not logged again.
+    logged: Option<String>,
     /// The last object seen: a pod whose object is gone still has a name for messages.
     last: Option<Object>,
     waiting: BTreeMap<String, Waiting>,
@@ -101,8 +110,9 @@ impl PodTask {
         cluster: Arc<MemberContext>,
         uid: PodUid,
         pod: watch::Receiver<Option<Object>>,
-        wake: Arc<Notify>,
+        shared: Arc<Shared>,
     ) -> PodTask {
+        let wake = shared.of(&uid);
         let (probe_ended, ended_probes) = mpsc::unbounded_channel();
         let excess = room::watch(&cluster, &uid, pod.borrow().as_ref());
         PodTask {
@@ -110,6 +120,10 @@ impl PodTask {
             uid,
             pod,
             wake,
+            shared,
+            is_saved: false,
+            thaws: 0,
+            logged: None,
             last: None,
             waiting: BTreeMap::new(),
             refused: None,
@@ -139,13 +153,19 @@ impl PodTask {
             self.weigh().await;
         }
         loop {
-            let pod = self.pod.borrow_and_update().clone();
+            let stored = self.pod.borrow_and_update().clone();
+            let state = self.cluster.runtime.pod(&self.uid).await;
+            let pod = self.effective(stored, state.as_ref());
             let gone = pod.is_none();
             if let Some(pod) = &pod {
                 self.last = Some(pod.clone());
                 self.forget_failures_if_stopped(pod);
             }
-            let state = self.cluster.runtime.pod(&self.uid).await;
+            if state.is_some() && self.cluster.runtime.is_frozen(&self.uid) {
+                self.while_frozen(pod.as_ref()).await;
+                continue;
+            }
+            self.follow_thaws(pod.as_ref());
             let now = clock::wall().as_millisecond();
             let mut facts = facts(pod.as_ref(), state.as_ref(), &self.streaks, now);
             facts.sandboxed &= self.attached;
@@ -167,6 +187,11 @@ impl PodTask {
             }
             let step = match (plan::next(pod.as_ref(), &facts), failing) {
                 (Step::Wait { .. } | Step::Start { .. }, Some(stop)) => stop,
+                (Step::Sandbox | Step::Start { .. }, _)
+                    if pod.as_ref().is_some_and(|pod| !self.may_start(pod)) =>
+                {
+                    Step::Wait { until: None }
+                }
                 (step, _) => step,
             };
             if let Some(pod) = &pod {
@@ -186,12 +211,29 @@ impl PodTask {
                     let took_ms = clock::millis().saturating_sub(began);
                     debug!(pod = %self.title(), ?step, took_ms, done = acted.is_ok(), "step");
                     match acted {
-                        Ok(()) => self.failures = 0,
+                        Ok(()) => (self.failures, self.logged) = (0, None),
                         Err(ActError::Coming) => {}
+                        Err(ActError::Sandbox(error))
+                            if let Some(pod) = &pod
+                                && let Some(message) = self.port_conflict(pod, &error) =>
+                        {
+                            self.fail(pod, "NodePorts", &message).await
+                        }
                         Err(error) => self.cope(error).await,
                     }
                 }
             }
+        }
+    }
+
+    /// A frozen pod is neither probed nor restarted. Once it is replaced, it is killed without running again.
+    async fn while_frozen(&mut self, pod: Option<&Object>) {
+        if pod.is_some_and(|pod| !control::fencing::is_given_up(pod)) {
+            return self.wait_for_change(RETRY_MOST).await;
+        }
+        info!(pod = %self.title(), "killing a frozen pod that has been replaced");
+        if let Err(error) = self.act(&Step::Remove, pod).await {
+            self.cope(error).await;
         }
     }
 
@@ -267,7 +309,9 @@ impl PodTask {
     }
 
     async fn cope(&mut self, error: ActError) {
-        warn!(pod = %self.title(), %error, "a step failed");
+        if self.logged.replace(error.to_string()) != Some(error.to_string()) {
+            warn!(pod = %self.title(), %error, "pod sync failed; retrying");
+        }
         self.tell_failure(&error).await;
         self.failures = (self.failures + 1).min(8);
         let wait = Duration::from_millis(100 << self.failures).min(RETRY_MOST);
@@ -400,6 +444,10 @@ impl PodTask {
         let Some(entry) = view.get(target.key().as_bytes()) else { return self.settle().await };
         let current = decode_object(entry).map_err(failed)?;
         if current.uid() != pod.uid() {
+            return self.settle().await;
+        }
+        if current.finalizers() == [control::job_tracking::FINALIZER] {
+            // Its Job is about to count it.
             return self.settle().await;
         }
         if !current.finalizers().is_empty() {

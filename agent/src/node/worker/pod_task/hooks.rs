@@ -106,11 +106,13 @@ impl PodTask {
     pub(super) async fn is_hurried(&self, grace_seconds: i64) {
         let mut pod = self.pod.clone();
         let sooner = |pod: &Option<Object>| {
-            pod.as_ref().is_none_or(|pod| {
-                pod.is_deleting() && pod.int("/metadata/deletionGracePeriodSeconds") < grace_seconds
-                    || containers::stopped(pod)
-                        .is_some_and(|seconds| seconds < grace_seconds && !plan::leaves(pod))
-            })
+            let keeps_grace = self.shared.replaced.get(&self.uid).is_some();
+            !keeps_grace
+                && pod.as_ref().is_none_or(|pod| {
+                    pod.is_deleting() && pod.int("/metadata/deletionGracePeriodSeconds") < grace_seconds
+                        || containers::stopped(pod)
+                            .is_some_and(|seconds| seconds < grace_seconds && !plan::leaves(pod))
+                })
         };
         if pod.wait_for(sooner).await.is_err() {
             std::future::pending().await

@@ -1,0 +1,180 @@
+//! Drives [`Leases`]: reads the store, hands deadlines to the guard, and publishes the node's fencing record.
+//!
+//! Must not decide which pods are fenced or for how long; `control::fencing` does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use control::fencing::{self, Leases, Record, RecordUpdate};
+use futures_util::future::select_ok;
+use raft_store::{NodeId, View};
+use runtime::ids::PodUid;
+use tracing::{info, warn};
+
+use crate::clock;
+use crate::context::MemberContext;
+use crate::mesh::wire::{Request, Response};
+use crate::store::TransactionBuilder;
+use crate::timing;
+
+/// How many members are asked at once to relay a read.
+const RELAYS: usize = 4;
+
+/// Gives up all leases, so that the pods keep running while the agent is stopped. Without a quorum this fails, and the guard freezes them.
+pub async fn disarm(cluster: &MemberContext) {
+    cluster.fencing.is_stopping.send_replace(true);
+    let mut state = cluster.fencing.state.subscribe();
+    if tokio::time::timeout(timing::DISARM, state.wait_for(|state| state.is_disarmed)).await.is_err() {
+        warn!(
+            "could not disarm fencing: fenced pods will be frozen until the agent is back and reaches a quorum"
+        );
+    }
+}
+
+/// Runs until the process ends.
+pub async fn run(cluster: Arc<MemberContext>) {
+    let deadlines =
+        cluster.runtime.deadlines().into_iter().map(|(uid, deadline)| (uid.to_string(), deadline));
+    let leases = Leases::new(cluster.name(), deadlines.collect());
+    let mut views = cluster.store.objects();
+    let mut stopping = cluster.fencing.is_stopping.subscribe();
+    let mut driver = Driver { cluster, leases, guard_error: None, next_relay: 0 };
+    let mut due = 0;
+    loop {
+        views.mark_unchanged();
+        let view = driver.cluster.store.view();
+        let is_stopping = *stopping.borrow_and_update();
+        let can_guard = !is_stopping
+            && view.members().voters.len() >= fencing::MIN_VOTERS
+            && driver.cluster.runtime.can_freeze();
+        // While the guard fails, the record stays outdated; that is retried at the interval.
+        let is_outdated = driver.leases.is_outdated(&view, can_guard) && driver.guard_error.is_none();
+        let is_due =
+            clock::millis() >= due && (!driver.leases.deadlines().is_empty() || driver.guard_error.is_some());
+        if is_outdated || is_due || (is_stopping && driver.leases.is_armed()) {
+            due = clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64;
+            driver.renew(can_guard).await;
+        }
+        driver.announce(is_stopping);
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            _ = stopping.changed() => {}
+            () = tokio::time::sleep(timing::LEASE_RENEWAL) => {}
+        }
+    }
+}
+
+struct Driver {
+    cluster: Arc<MemberContext>,
+    leases: Leases,
+    /// Why the guard could not be started the last time.
+    guard_error: Option<String>,
+    next_relay: usize,
+}
+
+impl Driver {
+    async fn renew(&mut self, can_guard: bool) {
+        let began = clock::millis();
+        match tokio::time::timeout(timing::LEASE_READ, self.cluster.store.linearizable()).await {
+            Ok(Some(view)) => self.renew_from(began, &view, can_guard).await,
+            _ => {
+                let began = clock::millis();
+                if let Some(record) = self.relay().await {
+                    self.leases.renew_relayed(began, &record);
+                }
+                // Also without a renewal: a guard that was killed is started again.
+                let _ = self.guard().await;
+            }
+        }
+    }
+
+    async fn renew_from(&mut self, began: u64, view: &View, can_guard: bool) {
+        let mut update = self.leases.renew(began, view, can_guard);
+        let error = self.guard().await.err().map(|error| error.to_string());
+        if let Some(error) = &error {
+            if self.guard_error.as_ref() != Some(error) {
+                warn!(%error, "cannot start the fencing guard: this node's fenced pods will not be replaced automatically");
+            }
+            update = self.leases.renew(began, view, false);
+            let _ = self.guard().await;
+        }
+        self.guard_error = error;
+        if let Some(RecordUpdate { key, revision, node }) = update {
+            let write = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, node.to_vec());
+            // Whatever the outcome, the next read shows it.
+            let _ = self.cluster.store.transact(write.build(), None).await;
+        }
+    }
+
+    /// Asks other members to do the read, for a node that has lost its link to the leader.
+    async fn relay(&mut self) -> Option<Record> {
+        let cluster = &self.cluster;
+        let mut members: Vec<NodeId> = cluster.roster.all().iter().map(|member| member.node_id()).collect();
+        members.retain(|member| *member != cluster.me());
+        if members.is_empty() || !self.leases.is_armed() {
+            return None;
+        }
+        self.next_relay = (self.next_relay + RELAYS) % members.len();
+        members.rotate_left(self.next_relay);
+        let requests = members.into_iter().take(RELAYS).map(|member| {
+            Box::pin(async move {
+                match cluster.mesh.request_for(member, Request::ConfirmLeases, timing::LEASE_READ).await {
+                    Ok(Response::Leases(record)) => Ok(Record::parse(&record)),
+                    _ => Err(()),
+                }
+            })
+        });
+        select_ok(requests).await.ok().map(|(record, _)| record)
+    }
+
+    /// Hands the deadlines to the guard, and counts the pods that this thaws.
+    async fn guard(&mut self) -> std::io::Result<()> {
+        let runtime = &self.cluster.runtime;
+        let existing: BTreeSet<String> =
+            runtime.pods().await.iter().map(|pod| pod.spec.uid.to_string()).collect();
+        self.leases.forget(|uid| existing.contains(uid));
+        let before = runtime.deadlines();
+        if before.is_empty() && self.leases.deadlines().is_empty() {
+            return Ok(());
+        }
+        let deadlines = self.leases.deadlines().iter();
+        let deadlines: BTreeMap<PodUid, u64> = deadlines
+            .filter_map(|(uid, deadline)| Some((PodUid::new(uid.as_str()).ok()?, *deadline)))
+            .collect();
+        let now = clock::millis();
+        // Announced before the guard acts, so that no pod task sees a thawed pod with its old probe results.
+        self.cluster.fencing.state.send_if_modified(|state| {
+            state.thaws.retain(|uid, _| existing.contains(uid));
+            let thawed = before
+                .iter()
+                .filter(|(uid, old)| **old <= now && deadlines.get(uid).is_none_or(|new| *new > now));
+            for (uid, _) in thawed.filter(|(uid, _)| existing.contains(uid.as_str())) {
+                info!(pod = %uid, "lease renewed: thawing the pod");
+                *state.thaws.entry(uid.to_string()).or_default() += 1;
+            }
+            false
+        });
+        let is_thawing = before.values().any(|deadline| *deadline <= now);
+        let result = runtime.set_deadlines(deadlines).await;
+        self.cluster.fencing.state.send_if_modified(|_| is_thawing);
+        result
+    }
+
+    fn announce(&self, is_stopping: bool) {
+        self.cluster.fencing.state.send_if_modified(|state| {
+            let is_disarmed = is_stopping && !self.leases.is_armed();
+            let is_changed = state.admitted != *self.leases.admitted() || state.is_disarmed != is_disarmed;
+            state.admitted.clone_from(self.leases.admitted());
+            state.is_disarmed = is_disarmed;
+            is_changed
+        });
+    }
+}
+
+/// Does the linearizable read for another member.
+pub async fn confirm(cluster: &MemberContext, from: NodeId) -> Response {
+    match (cluster.roster.get(from), cluster.store.linearizable().await) {
+        (Some(member), Some(view)) => Response::Leases(fencing::confirmed(&view, &member.name).to_json()),
+        _ => Response::NotYet,
+    }
+}

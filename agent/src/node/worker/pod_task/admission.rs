@@ -1,0 +1,82 @@
+//! Whether a pod may run on this node now: its lease, the pod that it replaces, and its host ports.
+//!
+//! Must not decide who has a lease (`control::fencing` does) or what runs next ([`plan`] does).
+
+use api::{Object, containers, keys};
+use control::fencing;
+use images::files;
+use runtime::state::PodState;
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use super::PodTask;
+use crate::node::worker::{plan, pods};
+use crate::objects::decode_object;
+use crate::objects::events::Report;
+
+impl PodTask {
+    /// The object to act on: for a pod that was replaced during a partition, this node's copy until the pod has been removed.
+    pub(super) fn effective(&mut self, stored: Option<Object>, state: Option<&PodState>) -> Option<Object> {
+        if state.is_none() && self.shared.replaced.remove(&self.uid) {
+            self.shared.wake_all();
+        }
+        if let Some(pod) =
+            stored.as_ref().filter(|_| !self.is_saved && state.is_some_and(|state| state.sandboxed))
+        {
+            // The next agent needs it for a graceful stop, should the object be deleted in the meantime.
+            let path = self.cluster.runtime.document_path(&self.uid);
+            if let Err(error) = files::replace(&path, &pod.to_vec(), 0o600) {
+                warn!(pod = %self.title(), %error, "cannot save the pod's object");
+            }
+        }
+        self.is_saved = state.is_some_and(|state| state.sandboxed);
+        self.shared.replaced.get(&self.uid).or(stored)
+    }
+
+    /// Whether the pod may get a sandbox and start containers.
+    pub(super) fn may_start(&self, pod: &Object) -> bool {
+        let is_admitted = self.cluster.fencing.state.borrow().admitted.contains(pod.uid());
+        (is_admitted || !fencing::is_exclusive(&self.cluster.store.view(), pod))
+            && !self.shared.replaced.blocks(pod)
+    }
+
+    /// After a thaw, the probes start over and results from before it are dropped.
+    pub(super) fn follow_thaws(&mut self, pod: Option<&Object>) {
+        let thaws = self.cluster.fencing.state.borrow().thaws.get(self.uid.as_str()).copied().unwrap_or(0);
+        if std::mem::replace(&mut self.thaws, thaws) >= thaws {
+            return;
+        }
+        (self.probe_ended, self.ended_probes) = mpsc::unbounded_channel();
+        self.results.clear();
+        self.probed = None;
+        if let Some(pod) = pod {
+            let message =
+                "The pod was frozen because its node could not renew its lease. It is running again";
+            Report::warning(pods(), pod, "Thawed", message).send_later(&self.cluster);
+        }
+    }
+
+    /// The rejection message for a new pod whose host port another pod keeps, given the network's error. Pods of ReplicaSets and
+    /// DaemonSets wait instead, because their replacements would fail in an endless loop.
+    pub(super) fn port_conflict(&self, pod: &Object, error: &str) -> Option<String> {
+        let owner = error.split_once(" belongs to ")?.1.split(':').next()?;
+        let mut controllers =
+            pod.list("/metadata/ownerReferences").iter().filter(|owner| owner["controller"] == true);
+        let waits = controllers.any(|owner| owner["kind"] == "ReplicaSet" || owner["kind"] == "DaemonSet");
+        if waits || containers::is(pod, containers::CONTAINER) || pod.text("/status/phase") != "Pending" {
+            return None;
+        }
+        let (view, prefix) = (self.cluster.store.view(), keys::prefix(pods(), None));
+        let mentions = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
+        let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions(entry.value()));
+        let holder =
+            entries.filter_map(|entry| decode_object(entry).ok()).find(|other| other.uid() == owner)?;
+        (!plan::leaves(&holder)).then(|| {
+            format!(
+                "Pod was rejected: a host port that it needs is used by pod {}/{}. Choose another hostPort or node",
+                holder.namespace(),
+                holder.name()
+            )
+        })
+    }
+}

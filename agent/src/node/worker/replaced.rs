@@ -1,0 +1,77 @@
+//! Pods that the cluster gave up while this node was unreachable. They still run here and get a normal, graceful stop.
+//!
+//! Their objects are gone, so this keeps a copy of each until it has stopped, and holds back new pods that would share its name or
+//! volumes. Must not stop anything.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use api::{Object, duration};
+use control::directory::claim_name;
+use jiff::{SignedDuration, Timestamp};
+use runtime::ids::PodUid;
+use serde_json::json;
+
+#[derive(Default)]
+pub struct Replaced(Mutex<BTreeMap<PodUid, Object>>);
+
+impl Replaced {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PodUid, Object>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the pod's last known object. Its grace period starts now, unless it was already terminating.
+    pub fn add(&self, uid: &PodUid, mut pod: Object, now: Timestamp) {
+        if !pod.is_deleting() {
+            let grace = pod.int("/spec/terminationGracePeriodSeconds");
+            let end = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
+            pod.set(&["metadata", "deletionTimestamp"], json!(duration::rfc3339(end)));
+            pod.set(&["metadata", "deletionGracePeriodSeconds"], json!(grace));
+        }
+        self.lock().entry(uid.clone()).or_insert(pod);
+    }
+
+    pub fn get(&self, uid: &PodUid) -> Option<Object> {
+        self.lock().get(uid).cloned()
+    }
+
+    /// Returns whether the pod was listed.
+    pub fn remove(&self, uid: &PodUid) -> bool {
+        self.lock().remove(uid).is_some()
+    }
+
+    /// Whether a replaced pod with this pod's name, or one of its claims, has yet to stop.
+    pub fn blocks(&self, pod: &Object) -> bool {
+        let claims = |pod: &Object| -> Vec<String> {
+            pod.list("/spec/volumes").iter().filter_map(|volume| claim_name(pod, volume)).collect()
+        };
+        self.lock().values().filter(|old| old.namespace() == pod.namespace() && old.uid() != pod.uid()).any(
+            |old| old.name() == pod.name() || claims(old).iter().any(|claim| claims(pod).contains(claim)),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(uid: &str, name: &str, claim: &str) -> Object {
+        let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]);
+        Object(json!({
+            "metadata": {"uid": uid, "namespace": "default", "name": name},
+            "spec": {"terminationGracePeriodSeconds": 60, "volumes": volumes},
+        }))
+    }
+
+    #[test]
+    fn a_replaced_pod_gets_its_grace_period_and_holds_back_pods_with_its_name_or_claim() {
+        let (replaced, uid) = (Replaced::default(), PodUid::new("old").unwrap());
+        replaced.add(&uid, pod("old", "db-0", "data"), Timestamp::UNIX_EPOCH);
+        assert_eq!(replaced.get(&uid).unwrap().text("/metadata/deletionTimestamp"), "1970-01-01T00:01:00Z");
+        assert!(replaced.blocks(&pod("new", "db-0", "other")) && replaced.blocks(&pod("new", "web", "data")));
+        assert!(
+            !replaced.blocks(&pod("new", "web", "other")) && !replaced.blocks(&pod("old", "db-0", "data"))
+        );
+        assert!(replaced.remove(&uid) && !replaced.blocks(&pod("new", "db-0", "data")));
+    }
+}

@@ -1,0 +1,44 @@
+//! What the worker and all its pod tasks share: a way to wake each task, and the pods that were replaced.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use runtime::ids::PodUid;
+use tokio::sync::Notify;
+
+use super::replaced::Replaced;
+
+#[derive(Default)]
+pub struct Shared {
+    wakes: Mutex<HashMap<PodUid, Arc<Notify>>>,
+    pub replaced: Replaced,
+}
+
+impl Shared {
+    fn wakes(&self) -> MutexGuard<'_, HashMap<PodUid, Arc<Notify>>> {
+        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What wakes this pod's task.
+    pub fn of(&self, uid: &PodUid) -> Arc<Notify> {
+        self.wakes().entry(uid.clone()).or_default().clone()
+    }
+
+    pub fn forget(&self, uid: &PodUid) {
+        self.wakes().remove(uid);
+        if self.replaced.remove(uid) {
+            self.wake_all();
+        }
+    }
+
+    /// The pod of a build step has no task.
+    pub fn wake(&self, uid: &PodUid) {
+        if let Some(notify) = self.wakes().get(uid) {
+            notify.notify_one();
+        }
+    }
+
+    pub fn wake_all(&self) {
+        self.wakes().values().for_each(|notify| notify.notify_one());
+    }
+}

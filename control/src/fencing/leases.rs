@@ -1,0 +1,210 @@
+//! A node's side of fencing: which of its pods have a lease, until when, and which may start.
+//!
+//! A lease is renewed by a linearizable read that shows the node healthy and the pod still its own. It counts from before the read began.
+//! The guard must never allow more than the published [`Record`] says, so a lease is shortened before the record changes and extended
+//! after. Must not read a clock or write to the store: the driver does, in the order that [`Leases::renew`] describes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{Object, keys};
+use raft_store::{Revision, View, version};
+
+use super::policy::{self, Objects};
+use super::{Record, is_given_up};
+use crate::health::Health;
+use crate::key::row;
+
+/// The kinds that [`policy`] reads, apart from pods.
+const INPUTS: [&str; 5] = ["Node", "Job", "StatefulSet", "PersistentVolumeClaim", "PersistentVolume"];
+
+/// A write of the node's own Node object, valid only if that is still at `revision`.
+#[derive(Debug, Clone)]
+pub struct RecordUpdate {
+    pub key: String,
+    pub revision: Revision,
+    pub node: Object,
+}
+
+/// A pod that is bound to this node.
+struct OwnPod {
+    uid: String,
+    /// Its object, while it has not ended and its controller can make it exclusive.
+    candidate: Option<Object>,
+}
+
+/// The leases of one node. Times are milliseconds of a clock that counts through suspend.
+pub struct Leases {
+    node: String,
+    seen: Option<Revision>,
+    /// By store key.
+    pods: BTreeMap<Vec<u8>, OwnPod>,
+    /// The record that the node should publish, and whether it was computed for an armed guard in a cluster with fencing.
+    wanted: (Record, (bool, bool)),
+    /// Records that were proposed at this revision of the Node. Any of them may still be committed.
+    proposed: (Revision, Vec<Record>),
+    deadlines: BTreeMap<String, u64>,
+    admitted: BTreeSet<String>,
+}
+
+impl Leases {
+    /// `deadlines` are those that the guard already enforces, by pod UID.
+    pub fn new(node: &str, deadlines: BTreeMap<String, u64>) -> Leases {
+        Leases {
+            node: node.into(),
+            seen: None,
+            pods: BTreeMap::new(),
+            wanted: Default::default(),
+            proposed: Default::default(),
+            deadlines,
+            admitted: BTreeSet::new(),
+        }
+    }
+
+    /// When the guard must freeze each pod, by UID.
+    pub fn deadlines(&self) -> &BTreeMap<String, u64> {
+        &self.deadlines
+    }
+
+    /// The UIDs of the exclusive pods that may start, unless their deadline has passed.
+    pub fn admitted(&self) -> &BTreeSet<String> {
+        &self.admitted
+    }
+
+    /// Whether any pod that is still this node's own has a lease.
+    pub fn is_armed(&self) -> bool {
+        self.pods.values().any(|pod| self.deadlines.contains_key(&pod.uid))
+    }
+
+    /// Drops the deadlines of pods that no longer exist on this node. A replaced pod stays frozen until then.
+    pub fn forget(&mut self, exists: impl Fn(&str) -> bool) {
+        let own: BTreeSet<&str> = self.pods.values().map(|pod| pod.uid.as_str()).collect();
+        self.deadlines.retain(|uid, _| own.contains(uid.as_str()) || exists(uid));
+    }
+
+    /// Takes in the local state. Returns whether the record or the admitted pods need an update.
+    pub fn is_outdated(&mut self, view: &View, can_guard: bool) -> bool {
+        self.follow(view, can_guard);
+        let is_admitted = self.wanted.0.by_uid().all(|(uid, _)| self.admitted.contains(uid));
+        let differs = |node: &Object| Record::of(node) != self.wanted.0;
+        let is_published = view.version() < version::FENCING
+            || !view.object("Node", "", &self.node).as_deref().is_some_and(differs);
+        !is_admitted || !is_published
+    }
+
+    /// Renews the leases from a linearizable read that began at `began`. The driver hands [`Leases::deadlines`] to the guard, then
+    /// commits the returned update, and lets the [`Leases::admitted`] pods start. Without `can_guard` the node gives up its leases.
+    pub fn renew(&mut self, began: u64, view: &View, can_guard: bool) -> Option<RecordUpdate> {
+        self.follow(view, can_guard);
+        let key = keys::object(row("Node"), "", &self.node);
+        let entry = view.get(key.as_bytes())?;
+        let mut node =
+            Object::from_slice(entry.value()).ok().filter(|node| Health::of(node) == Health::Well)?;
+        let (revision, wanted) = (entry.mod_revision(), self.wanted.0.clone());
+        let published = if view.version() < version::FENCING { wanted.clone() } else { Record::of(&node) };
+        if self.proposed.0 != revision {
+            self.proposed = (revision, Vec::new());
+        }
+        let own: Vec<String> = self.pods.values().map(|pod| pod.uid.clone()).collect();
+        self.extend(began, own, &published);
+        self.admitted = published.by_uid().map(|(uid, _)| uid.to_string()).collect();
+        // Even an unchanged record is written after a proposal with an unknown outcome: the new revision rules that proposal out.
+        if published == wanted && self.proposed.1.is_empty() {
+            return None;
+        }
+        wanted.write_to(&mut node);
+        if !self.proposed.1.contains(&wanted) {
+            self.proposed.1.push(wanted);
+        }
+        Some(RecordUpdate { key, revision, node })
+    }
+
+    /// Renews existing leases from what another member has [`confirmed`], in a request that was sent at `began`.
+    pub fn renew_relayed(&mut self, began: u64, record: &Record) {
+        let leased = record.by_uid().filter(|(_, lease)| lease.is_some());
+        self.extend(began, leased.map(|(uid, _)| uid.to_string()).collect(), record);
+    }
+
+    /// Gives each of these pods the shortest lease that the leader reads now or may read later.
+    fn extend(&mut self, began: u64, uids: Vec<String>, published: &Record) {
+        for uid in uids {
+            let records = [published, &self.wanted.0].into_iter().chain(&self.proposed.1);
+            let entries = records.flat_map(Record::by_uid).filter(|(listed, _)| *listed == uid);
+            match entries.filter_map(|(_, lease)| lease).min() {
+                Some(seconds) => {
+                    self.deadlines.insert(uid, began.saturating_add(seconds.saturating_mul(1_000)))
+                }
+                None => self.deadlines.remove(&uid),
+            };
+        }
+    }
+
+    fn follow(&mut self, view: &View, can_guard: bool) {
+        let is_supported = view.version() >= version::FENCING;
+        let is_armed = can_guard && is_supported;
+        if !self.read_changes(view) && self.wanted.1 == (is_armed, is_supported) {
+            return;
+        }
+        let candidates = self.pods.values().filter_map(|pod| pod.candidate.as_ref());
+        let exclusive = candidates.filter(|pod| policy::is_exclusive(view, pod));
+        let entries =
+            exclusive.map(|pod| (Record::entry(pod), policy::lease(view, pod).filter(|_| is_armed)));
+        self.wanted = (Record(entries.collect()), (is_armed, is_supported));
+    }
+
+    /// Updates the node's pods. Returns whether they, or another input of the policy, have changed.
+    fn read_changes(&mut self, view: &View) -> bool {
+        let pods = keys::prefix(row("Pod"), None);
+        let inputs = INPUTS.map(|kind| keys::prefix(row(kind), None));
+        let (changed, mut is_relevant): (Vec<&[u8]>, bool) =
+            match self.seen.replace(view.revision()).map(|seen| view.changes(seen)) {
+                Some(Ok(changes)) => (changes.map(|change| change.key()).collect(), false),
+                _ => {
+                    self.pods.clear();
+                    (view.prefix(pods.as_bytes(), None).map(|entry| entry.key()).collect(), true)
+                }
+            };
+        for key in changed {
+            is_relevant |= inputs.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+            if key.starts_with(pods.as_bytes()) {
+                is_relevant |= self.pods.remove(key).is_some();
+                if let Some(pod) = own_pod(view, key, &self.node) {
+                    is_relevant = true;
+                    self.pods.insert(key.to_vec(), OwnPod::from(pod));
+                }
+            }
+        }
+        is_relevant
+    }
+}
+
+impl From<Object> for OwnPod {
+    fn from(pod: Object) -> OwnPod {
+        let has_ended = matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
+        let is_candidate = policy::may_be_exclusive(&pod);
+        OwnPod { uid: pod.uid().into(), candidate: (is_candidate && !has_ended).then_some(pod) }
+    }
+}
+
+/// The pod at this key, if it is bound to the node and has not been given up.
+fn own_pod(view: &View, key: &[u8], node: &str) -> Option<Object> {
+    let text = std::str::from_utf8(view.get(key)?.value()).ok()?;
+    // Most pods belong to other nodes, and this search is much cheaper than decoding them.
+    let pod = text
+        .contains(&format!("\"nodeName\":\"{node}\""))
+        .then(|| Object::from_slice(text.as_bytes()))?
+        .ok()?;
+    (pod.text("/spec/nodeName") == node && !is_given_up(&pod)).then_some(pod)
+}
+
+/// The entries of a node's record that a linearizable read confirms: none unless the node is healthy, and only pods that are still its own.
+/// A member answers with this when a node that cannot reach the leader asks it.
+pub fn confirmed(view: &View, node: &str) -> Record {
+    let healthy = view.object("Node", "", node).filter(|node| Health::of(node) == Health::Well);
+    let mut record = healthy.as_deref().map(Record::of).unwrap_or_default();
+    record.0.retain(|entry, _| {
+        let [namespace, name, uid] = entry.split('/').collect::<Vec<_>>()[..] else { return false };
+        let key = keys::object(row("Pod"), namespace, name);
+        own_pod(view, key.as_bytes(), node).is_some_and(|pod| pod.uid() == uid)
+    });
+    record
+}

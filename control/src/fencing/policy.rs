@@ -1,0 +1,123 @@
+//! Which pods are exclusive, which cannot run on another node, and which get a lease.
+//!
+//! The leader and the nodes use the same rules, each on its own copy of the objects. Must not look at a node's health.
+
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use api::{Object, keys};
+use raft_store::View;
+use serde_json::json;
+
+use super::LEASE_SECONDS;
+use crate::health::UNREACHABLE;
+use crate::index::World;
+use crate::job::retries::would_replace;
+use crate::key::{ObjectKey, row};
+use crate::scheduler::{NodeFacts, tolerates};
+use crate::taints::Toleration;
+use crate::volumes::directory::claim_name;
+
+/// A source of objects.
+pub trait Objects {
+    fn object(&self, kind: &str, namespace: &str, name: &str) -> Option<Cow<'_, Object>>;
+    fn nodes(&self) -> impl Iterator<Item = Cow<'_, Object>>;
+}
+
+impl Objects for World {
+    fn object(&self, kind: &str, namespace: &str, name: &str) -> Option<Cow<'_, Object>> {
+        self.get(&ObjectKey::of(kind, namespace, name)).map(|known| Cow::Borrowed(&known.object))
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Cow<'_, Object>> {
+        self.of_kind("Node").map(|(_, known)| Cow::Borrowed(&known.object))
+    }
+}
+
+impl Objects for View {
+    fn object(&self, kind: &str, namespace: &str, name: &str) -> Option<Cow<'_, Object>> {
+        let entry = self.get(keys::object(row(kind), namespace, name).as_bytes())?;
+        Object::from_slice(entry.value()).ok().map(Cow::Owned)
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Cow<'_, Object>> {
+        static PREFIX: LazyLock<String> = LazyLock::new(|| keys::prefix(row("Node"), None));
+        let entries = self.prefix(PREFIX.as_bytes(), None);
+        entries.filter_map(|entry| Object::from_slice(entry.value()).ok().map(Cow::Owned))
+    }
+}
+
+/// The kind and name of a pod's controller, if it is a built-in one that replaces pods.
+fn controller(pod: &Object) -> Option<(&str, &str)> {
+    let owner = pod.list("/metadata/ownerReferences").iter().find(|owner| owner["controller"] == true)?;
+    let kind = owner["kind"].as_str().filter(|kind| matches!(*kind, "ReplicaSet" | "StatefulSet" | "Job"))?;
+    Some((kind, owner["name"].as_str()?))
+}
+
+fn owner<'a>(objects: &'a impl Objects, pod: &Object) -> Option<Cow<'a, Object>> {
+    let (kind, name) = controller(pod)?;
+    objects.object(kind, pod.namespace(), name).filter(|owner| Some(owner.uid()) == pod.controller_uid())
+}
+
+/// Whether the pod's kind of controller can make it exclusive.
+pub fn may_be_exclusive(pod: &Object) -> bool {
+    controller(pod).is_some_and(|(kind, _)| kind != "ReplicaSet")
+}
+
+/// Whether the pod must never run at the same time as its replacement.
+pub fn is_exclusive(objects: &impl Objects, pod: &Object) -> bool {
+    let Some((kind @ ("StatefulSet" | "Job"), _)) = controller(pod) else { return false };
+    let owner = owner(objects, pod);
+    let opts_out = |object: &Object| object.annotation(api::FENCING) == Some("false");
+    if opts_out(pod) || owner.as_deref().is_some_and(opts_out) {
+        return false;
+    }
+    kind == "StatefulSet" || owner.is_some_and(|job| job.text("/spec/podReplacementPolicy") == "Failed")
+}
+
+/// Whether no other node could run a replacement, because of the pod's volumes, node selector or affinity, or its template's `nodeName`.
+pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
+    let node = pod.text("/spec/nodeName");
+    if owner(objects, pod).is_some_and(|owner| owner.text("/spec/template/spec/nodeName") == node) {
+        return true;
+    }
+    // An ephemeral volume is created again with the replacement.
+    let persistent = pod.list("/spec/volumes").iter().filter(|volume| volume["ephemeral"].is_null());
+    let volumes: Vec<_> = persistent
+        .filter_map(|volume| {
+            objects.object("PersistentVolumeClaim", pod.namespace(), &claim_name(pod, volume)?)
+        })
+        .filter_map(|claim| objects.object("PersistentVolume", "", claim.text("/spec/volumeName")))
+        .collect();
+    !objects.nodes().filter(|other| other.name() != node).any(|other| {
+        let facts = NodeFacts::read(&ObjectKey::of("Node", "", other.name()), &other);
+        facts.is_selected(pod) && volumes.iter().all(|volume| facts.reaches(volume))
+    })
+}
+
+/// Whether the pod belongs to a Job that would not replace it.
+pub fn is_last_attempt(objects: &impl Objects, pod: &Object) -> bool {
+    controller(pod).is_some_and(|(kind, _)| kind == "Job")
+        && owner(objects, pod).is_some_and(|job| !would_replace(&job, pod))
+}
+
+/// The pod's toleration of an unreachable node. Only one that names the taint counts: a pod that tolerates every taint still fails over.
+pub fn toleration(pod: &Object) -> Toleration {
+    let taint = json!({"key": UNREACHABLE, "effect": "NoExecute"});
+    let mut tolerations = pod.list("/spec/tolerations").iter();
+    Toleration::from(tolerations.find(|one| one["key"] == UNREACHABLE && tolerates(one, &taint)))
+}
+
+/// The lease that the pod's toleration asks for, in seconds; `None` if it has no limit.
+pub fn tolerated_lease(pod: &Object) -> Option<u64> {
+    match toleration(pod) {
+        Toleration::None => Some(LEASE_SECONDS),
+        Toleration::Seconds(seconds) => Some(LEASE_SECONDS + u64::try_from(seconds).unwrap_or(0)),
+        Toleration::Forever => None,
+    }
+}
+
+/// The lease of an exclusive pod. A pod that would get no replacement has none, because freezing it would only harm it.
+pub fn lease(objects: &impl Objects, pod: &Object) -> Option<u64> {
+    tolerated_lease(pod).filter(|_| !is_pinned(objects, pod) && !is_last_attempt(objects, pod))
+}

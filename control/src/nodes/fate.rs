@@ -1,0 +1,139 @@
+//! Whether a pod on an unreachable node is given up, and when. Every removal or replacement of such a pod passes through here.
+//!
+//! Decides by the pod's tolerations, whether it could run elsewhere, and the node's fencing record. Must not write anything.
+
+use api::Object;
+use jiff::{SignedDuration, Timestamp};
+use raft_store::version;
+
+use crate::fencing::{self, LEASE_SECONDS, Record, policy};
+use crate::health::{self, Health};
+use crate::index::Known;
+use crate::key::ObjectKey;
+use crate::pod::{Phase, PodFacts};
+use crate::step::Context;
+use crate::taints::Toleration;
+
+/// How long a Job's last attempt outlives contact with its node. Giving it up fails the Job, so a short partition must not.
+const LAST_ATTEMPT_SECONDS: i64 = 45;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// The pod is removed now, without waiting for its node.
+    GivenUp,
+    /// It stays until then.
+    Waits(Timestamp, Reason),
+    /// It stays until its node returns, or an operator intervenes.
+    Stays(Reason),
+}
+
+/// Why a pod is not given up yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reason {
+    Lease,
+    NotFenced,
+    Pinned,
+    LastAttempt,
+    Toleration,
+    Brake,
+    /// The node's kernel still answers, or the pod has no controller.
+    Other,
+}
+
+/// The fate of a pod that has not ended, on a node that is not healthy. `is_deleting` is true if somebody wants the pod removed.
+pub fn of(cx: &Context<'_>, known: &Known, facts: &PodFacts, is_deleting: bool) -> Fate {
+    let node = cx.known(&ObjectKey::of("Node", "", &facts.node)).map(|node| &node.object);
+    if node.is_some_and(health::is_out_of_service) || fencing::is_given_up(&known.object) {
+        return Fate::GivenUp;
+    }
+    match without_brake(cx, &known.object, facts, node, is_deleting) {
+        Fate::GivenUp if cx.brake && !is_deleting => Fate::Stays(Reason::Brake),
+        fate => fate,
+    }
+}
+
+fn without_brake(
+    cx: &Context<'_>,
+    pod: &Object,
+    facts: &PodFacts,
+    node: Option<&Object>,
+    is_deleting: bool,
+) -> Fate {
+    let (is_exclusive, is_pinned) = (policy::is_exclusive(cx.world, pod), policy::is_pinned(cx.world, pod));
+    let Some(node) = node else {
+        // The record is gone with the Node. A removed node cannot renew a lease; a member whose Node was deleted recreates it.
+        let lease = policy::tolerated_lease(pod).filter(|_| is_exclusive).unwrap_or(LEASE_SECONDS);
+        return if is_exclusive || is_pinned { after_lease(cx, &facts.node, lease) } else { Fate::GivenUp };
+    };
+    // Even a pod that is being deleted keeps its name and its volumes until its node confirms that it has stopped.
+    if is_pinned && (!is_deleting || is_exclusive || !facts.claims.is_empty()) {
+        return Fate::Stays(Reason::Pinned);
+    }
+    let is_last_attempt = policy::is_last_attempt(cx.world, pod);
+    if is_exclusive && !is_last_attempt {
+        let record = Record::of(node);
+        let never_started =
+            cx.version >= version::FENCING && facts.phase == Phase::Pending && !record.lists(pod);
+        return match record.lease(pod).or(never_started.then_some(LEASE_SECONDS)) {
+            Some(lease) => after_lease(cx, &facts.node, lease),
+            None if policy::toleration(pod) == Toleration::Forever => Fate::Stays(Reason::Toleration),
+            None => Fate::Stays(Reason::NotFenced),
+        };
+    }
+    let after = |seconds, reason| {
+        let since = health::since(node).unwrap_or(Timestamp::UNIX_EPOCH);
+        match since.checked_add(SignedDuration::from_secs(seconds)) {
+            Ok(due) if due <= cx.now.wall => Fate::GivenUp,
+            Ok(due) => Fate::Waits(due, reason),
+            Err(_) => Fate::Stays(reason),
+        }
+    };
+    match policy::toleration(pod) {
+        _ if Health::of(node) == Health::Away => Fate::Stays(Reason::Other),
+        _ if is_deleting => Fate::GivenUp,
+        Toleration::None if is_last_attempt => after(LAST_ATTEMPT_SECONDS, Reason::LastAttempt),
+        Toleration::None => Fate::GivenUp,
+        Toleration::Seconds(seconds) => after(seconds.max(0), Reason::Toleration),
+        Toleration::Forever => Fate::Stays(Reason::Toleration),
+    }
+}
+
+/// Measured on the monotonic clock; the wall-clock time only says when to check again.
+fn after_lease(cx: &Context<'_>, node: &str, lease_seconds: u64) -> Fate {
+    let left = fencing::expiry_millis(lease_seconds).saturating_sub(cx.silences.millis(node, cx.now.millis));
+    let due = i64::try_from(left)
+        .ok()
+        .and_then(|left| cx.now.wall.checked_add(SignedDuration::from_millis(left)).ok());
+    match due {
+        _ if left == 0 => Fate::GivenUp,
+        Some(due) => Fate::Waits(due, Reason::Lease),
+        None => Fate::Stays(Reason::Toleration),
+    }
+}
+
+impl Reason {
+    /// Explains to the pod's user why it is still on its node.
+    pub fn explain(self, node: &str) -> String {
+        let why = match self {
+            Reason::Lease => {
+                "The pod must run at most once, so it is replaced after its lease has expired".into()
+            }
+            Reason::NotFenced => format!(
+                "The pod must run at most once and the node has no lease for it, so it is not replaced automatically. \
+                 If the node is powered off, run 'skein node confirm-dead {node}'"
+            ),
+            Reason::Pinned => "The pod cannot run on another node, so it waits for this one".into(),
+            Reason::LastAttempt => format!(
+                "The Job has no retries left, so the pod counts as failed only after {LAST_ATTEMPT_SECONDS} s"
+            ),
+            Reason::Toleration => {
+                format!("The pod stays for as long as it tolerates {}", health::UNREACHABLE)
+            }
+            Reason::Brake => "Replacement is paused because many nodes failed at once. To resume it, run \
+                 'skein node confirm-dead'"
+                .into(),
+            Reason::Other => "No controller replaces this pod".into(),
+        };
+        format!("Node {node} is unreachable. {why}")
+    }
+}

@@ -1,0 +1,33 @@
+//! How long this leader has seen each node unreachable. Decides nothing.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use api::Object;
+use raft_store::Change;
+
+use crate::health::Health;
+use crate::key::ObjectKey;
+
+/// Since when this leader has seen each node unreachable without interruption, in monotonic milliseconds. A new leader starts over.
+#[derive(Debug, Default)]
+pub struct Silences(RefCell<BTreeMap<String, u64>>);
+
+impl Silences {
+    /// Must be given every change, because a node can renew its leases during any moment of health.
+    pub fn observe(&mut self, change: &Change) {
+        let since = self.0.get_mut();
+        if !since.is_empty()
+            && ObjectKey::parse(change.key()).is_some_and(|(_, kind)| kind.kind == "Node")
+            && let Some(node) = change.after.as_ref().and_then(|entry| Object::from_slice(entry.value()).ok())
+            && Health::of(&node) == Health::Well
+        {
+            since.remove(node.name());
+        }
+    }
+
+    /// How long an unreachable node has been so. The first call starts the count.
+    pub fn millis(&self, node: &str, now: u64) -> u64 {
+        now.saturating_sub(*self.0.borrow_mut().entry(node.into()).or_insert(now))
+    }
+}

@@ -1,0 +1,305 @@
+//! Fencing under seeded faults: the real controllers and the real [`Leases`] of three nodes, with simulated networks, guards and clocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::Object;
+use raft_store::{Compare, Expect, Key, Op, Transaction, View};
+use serde_json::json;
+
+use super::bed::Bed;
+use super::unreachable::{job, stateful_set};
+use crate::Batch;
+use crate::fencing::{self, Leases, Record, RecordUpdate};
+use crate::health::{self, Health, UNREACHABLE};
+use crate::step::Random;
+
+const NODES: [&str; 3] = ["a", "b", "c"];
+const STEP_MS: u64 = 500;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Link {
+    Up,
+    /// The node reaches other members, but not the leader.
+    Relayed,
+    Down,
+}
+
+enum Reply {
+    Direct(View),
+    Relayed(Record),
+}
+
+struct Node {
+    name: &'static str,
+    link: Link,
+    /// Added to the simulation's time: the nodes' clocks are unrelated.
+    offset: u64,
+    agent: Option<Leases>,
+    is_stopping: bool,
+    local: View,
+    /// A read that was served and whose reply is still on its way, with the time at which it began.
+    read: Option<(u64, Reply)>,
+    /// Proposals that can be committed at any later time.
+    proposals: Vec<RecordUpdate>,
+    guard: BTreeMap<String, u64>,
+    /// By UID: what each running pod is the only instance of.
+    running: BTreeMap<String, String>,
+}
+
+struct Simulation {
+    bed: Bed,
+    random: Random,
+    nodes: Vec<Node>,
+    /// Planned by the leader and not yet committed.
+    batches: Vec<Batch>,
+    /// How late the guards freeze.
+    guard_delay: u64,
+    freezes: BTreeSet<String>,
+    overlaps_prevented: usize,
+}
+
+impl Simulation {
+    fn new(seed: u64, guard_delay: u64) -> Simulation {
+        let mut bed = Bed::new(&NODES);
+        let mut set = stateful_set("db", 3);
+        set["spec"]["template"]["spec"]["nodeSelector"] = json!({"pool": "db"});
+        set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(seed % 2 * 30);
+        bed.create("StatefulSet", set);
+        bed.create("Job", job("work", 2));
+        NODES.iter().for_each(|name| bed.change("Node", name, |node| node.set_label("pool", "db")));
+        let random = Random::new(seed);
+        let node = |name| Node {
+            name,
+            link: Link::Up,
+            offset: random.next() % 1_000_000,
+            agent: Some(Leases::new(name, BTreeMap::new())),
+            is_stopping: false,
+            local: bed.view(),
+            read: None,
+            proposals: Vec::new(),
+            guard: BTreeMap::new(),
+            running: BTreeMap::new(),
+        };
+        let nodes = NODES.map(node).into();
+        Simulation {
+            bed,
+            random,
+            nodes,
+            batches: Vec::new(),
+            guard_delay,
+            freezes: BTreeSet::new(),
+            overlaps_prevented: 0,
+        }
+    }
+
+    fn one_in(&self, count: u64) -> bool {
+        self.random.next().is_multiple_of(count)
+    }
+
+    fn pick(&self, count: usize) -> usize {
+        (self.random.next() % count as u64) as usize
+    }
+
+    fn fault(&mut self) {
+        let (index, pods) = (self.pick(NODES.len()), self.bed.active());
+        let pod = (!pods.is_empty()).then(|| pods[self.pick(pods.len())].name().to_string());
+        let choice = self.pick(4);
+        match (self.pick(14), pod) {
+            (0..=2, _) => self.nodes[index].link = Link::Down,
+            (3, _) => self.nodes[index].link = Link::Relayed,
+            (4 | 5, _) => self.repair(index),
+            (6, _) => (self.nodes[index].agent, self.nodes[index].read) = (None, None),
+            (7, _) => self.nodes[index].is_stopping = true,
+            (8, _) => {
+                self.batches.clear();
+                self.bed.new_leader();
+            }
+            (9, Some(pod)) => self.bed.change("Pod", &pod, |pod| {
+                let seconds = [json!(0), json!(5), json!(60), json!(null)][choice].clone();
+                let toleration =
+                    json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
+                pod.set(&["spec", "tolerations"], json!([toleration]));
+            }),
+            (10, _) => self
+                .bed
+                .change("Node", NODES[index], |node| node.set_label("pool", ["db", "other"][choice % 2])),
+            (11, _) => {
+                self.bed.change("StatefulSet", "db", |set| set.0["spec"]["replicas"] = json!(choice + 1))
+            }
+            (12, _) => self.bed.change("Job", "work", |job| {
+                job.0["spec"]["backoffLimit"] = json!(job.int("/status/failed") + choice as i64);
+            }),
+            _ => self.bed.ahead += 3_600_000,
+        }
+    }
+
+    fn repair(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        (node.link, node.is_stopping) = (Link::Up, false);
+        node.agent.get_or_insert_with(|| Leases::new(node.name, node.guard.clone()));
+    }
+
+    /// The failure detector is sometimes wrong. A node that reaches the leader reports that it is healthy.
+    fn detect(&mut self, index: usize, has_faults: bool) {
+        let Node { name, link, .. } = self.nodes[index];
+        let health = match self.nodes[index].agent {
+            _ if link == Link::Down || (has_faults && self.one_in(100)) => Health::Dead,
+            None => Health::Away,
+            Some(_) if link == Link::Up => Health::Well,
+            Some(_) => return,
+        };
+        let now = self.bed.now().wall;
+        if self.one_in(2) && self.bed.get("Node", name).is_some_and(|node| Health::of(&node) != health) {
+            self.bed.change("Node", name, |node| *node = health::marked(node, health, now));
+        }
+    }
+
+    fn run_agent(&mut self, index: usize) {
+        let (delivers, commits) = (!self.one_in(4), self.one_in(2));
+        let (node, bed) = (&mut self.nodes[index], &mut self.bed);
+        let now = bed.millis + node.offset;
+        if commits && let Some(RecordUpdate { key, revision, node }) = node.proposals.pop() {
+            let compares = vec![Compare { key: Key::from(&key), expect: Expect::ModRevision(revision) }];
+            let ops = vec![Op::Put { key: Key::from(&key), value: node.to_vec().into() }];
+            bed.transact(Transaction { compares, ops }, None);
+        }
+        let Some(leases) = &mut node.agent else { return };
+        match node.read.take_if(|_| delivers) {
+            Some((began, Reply::Direct(view))) => {
+                node.proposals.extend(leases.renew(began, &view, !node.is_stopping))
+            }
+            Some((began, Reply::Relayed(record))) => leases.renew_relayed(began, &record),
+            None => {}
+        }
+        leases.forget(|uid| node.running.contains_key(uid));
+        node.guard = leases.deadlines().clone();
+        if node.read.is_none() {
+            if node.link == Link::Up {
+                node.local = bed.view();
+            }
+            leases.is_outdated(&node.local, !node.is_stopping);
+            node.read = match node.link {
+                Link::Up => Some((now, Reply::Direct(bed.view()))),
+                Link::Relayed => Some((now, Reply::Relayed(fencing::confirmed(&bed.view(), node.name)))),
+                Link::Down => None,
+            };
+        }
+        node.run_pods(bed, now);
+        if node.is_stopping && node.agent.as_ref().is_some_and(|leases| !leases.is_armed()) {
+            (node.agent, node.read) = (None, None);
+        }
+    }
+
+    fn step(&mut self, has_faults: bool) -> Result<(), String> {
+        self.bed.millis += STEP_MS;
+        if has_faults && self.one_in(8) {
+            self.fault();
+        }
+        for index in 0..NODES.len() {
+            self.detect(index, has_faults);
+            self.run_agent(index);
+        }
+        let planned = self.bed.plan();
+        self.batches.extend(planned);
+        if self.one_in(2) {
+            for batch in std::mem::take(&mut self.batches) {
+                self.bed.apply(batch);
+            }
+        }
+        self.check()
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        let (mut awake, mut frozen) = (BTreeMap::new(), BTreeSet::new());
+        for node in &self.nodes {
+            let now = self.bed.millis + node.offset;
+            for (uid, identity) in &node.running {
+                if node.guard.get(uid).is_some_and(|deadline| deadline + self.guard_delay <= now) {
+                    self.freezes.insert(uid.clone());
+                    frozen.insert(identity);
+                } else if let Some(other) = awake.insert(identity, node.name) {
+                    return Err(format!(
+                        "{identity} runs on {other} and {} at {} ms",
+                        node.name, self.bed.millis
+                    ));
+                }
+            }
+        }
+        self.overlaps_prevented += frozen.iter().filter(|identity| awake.contains_key(*identity)).count();
+        Ok(())
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        (0..400).try_for_each(|_| self.step(true))?;
+        for (index, name) in NODES.iter().enumerate() {
+            self.repair(index);
+            self.bed.change("Node", name, |node| node.set_label("pool", "db"));
+        }
+        (0..80).try_for_each(|_| self.step(false))
+    }
+
+    /// The pods of the StatefulSet that run and are not frozen.
+    fn awake(&self) -> usize {
+        let awake = |node: &Node| {
+            let is_awake =
+                |uid: &String| node.guard.get(uid).is_none_or(|end| *end > self.bed.millis + node.offset);
+            node.running.iter().filter(|(uid, identity)| identity.starts_with("db-") && is_awake(uid)).count()
+        };
+        self.nodes.iter().map(awake).sum()
+    }
+}
+
+impl Node {
+    /// The pod worker, which acts on the local state however stale that is.
+    fn run_pods(&mut self, bed: &mut Bed, now: u64) {
+        let pods =
+            self.local.prefix(b"o/core/pods/", None).map(|entry| Object::from_slice(entry.value()).unwrap());
+        let own: Vec<Object> = pods.filter(|pod| pod.text("/spec/nodeName") == self.name).collect();
+        self.running.retain(|uid, _| own.iter().any(|pod| pod.uid() == uid && !pod.is_deleting()));
+        for pod in own.iter().filter(|pod| pod.text("/status/phase") != "Failed" || pod.is_deleting()) {
+            let is_admitted = self.agent.as_ref().is_some_and(|leases| leases.admitted().contains(pod.uid()));
+            if is_admitted && !pod.is_deleting() && self.guard.get(pod.uid()).is_none_or(|end| *end > now) {
+                let identity = if pod.name().starts_with("db-") { pod.name() } else { "work" };
+                self.running.insert(pod.uid().into(), identity.into());
+            }
+            let stored = bed
+                .get("Pod", pod.name())
+                .filter(|stored| stored.uid() == pod.uid() && self.link == Link::Up);
+            let Some(stored) = stored else { continue };
+            let is_ready = crate::conditions::holds(&stored, "Ready");
+            match (pod.is_deleting(), stored.finalizers().is_empty()) {
+                (true, true) => bed.remove(pod),
+                (true, false) if stored.text("/status/phase") != "Failed" => {
+                    bed.set_pod(pod, "Failed", false)
+                }
+                (false, _) if !is_ready && self.running.contains_key(pod.uid()) => {
+                    bed.set_pod(pod, "Running", true)
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SKEIN_FENCING_SEEDS").map_or(24, |count| count.parse().unwrap())
+}
+
+#[test]
+fn no_exclusive_pod_runs_twice_and_all_run_once_the_faults_end() {
+    let (mut freezes, mut prevented) = (0, 0);
+    for seed in seeds() {
+        let mut simulation = Simulation::new(seed, 0);
+        assert_eq!(simulation.run(), Ok(()), "seed {seed}");
+        let replicas = simulation.bed.get("StatefulSet", "db").unwrap().int("/spec/replicas");
+        assert_eq!(simulation.awake() as i64, replicas, "seed {seed}");
+        freezes += simulation.freezes.len();
+        prevented += simulation.overlaps_prevented;
+    }
+    assert!(freezes > 20 && prevented > 20, "the faults must exercise fencing: {freezes} and {prevented}");
+}
+
+#[test]
+fn the_simulation_finds_a_guard_that_is_too_late() {
+    assert!(seeds().any(|seed| Simulation::new(seed, 10_000).run().is_err()));
+}

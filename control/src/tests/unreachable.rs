@@ -1,0 +1,221 @@
+//! Which pods of an unreachable node are replaced, and when.
+
+use api::Object;
+use serde_json::{Value, json};
+
+use super::bed::{Bed, deployment};
+use crate::fencing::{Leases, Record};
+use crate::health::{self, Health, OUT_OF_SERVICE, UNREACHABLE};
+
+pub fn stateful_set(name: &str, replicas: i64) -> Value {
+    let mut set = deployment(name, replicas);
+    set["spec"]["podManagementPolicy"] = json!("Parallel");
+    set
+}
+
+/// A Job that runs at most one pod at a time.
+pub fn job(name: &str, backoff_limit: i64) -> Value {
+    let template =
+        json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "nginx:1"}]}});
+    json!({
+        "metadata": {"name": name},
+        "spec": {"backoffLimit": backoff_limit, "podReplacementPolicy": "Failed", "template": template},
+    })
+}
+
+fn tolerating(mut workload: Value, seconds: Value) -> Value {
+    let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
+    workload["spec"]["template"]["spec"]["tolerations"] = json!([toleration]);
+    workload
+}
+
+/// A cluster with one pod, whose node has published its record.
+struct Case {
+    bed: Bed,
+    pod: Object,
+    node: String,
+}
+
+impl Case {
+    fn new(kind: &str, workload: Value, is_armed: bool) -> Case {
+        let mut bed = Bed::new(&["a", "b", "c"]);
+        bed.create(kind, workload);
+        bed.converge();
+        let pod = bed.active().remove(0);
+        let node = pod.text("/spec/nodeName").to_string();
+        if let Some(update) = Leases::new(&node, [].into()).renew(0, &bed.view(), is_armed) {
+            bed.store(&update.node);
+        }
+        Case { bed, pod, node }
+    }
+
+    fn mark(&mut self, health: Health) {
+        let now = self.bed.now().wall;
+        self.bed.change("Node", &self.node, |node| *node = health::marked(node, health, now));
+    }
+
+    fn lease(&self) -> Option<u64> {
+        Record::of(&self.bed.get("Node", &self.node).unwrap()).lease(&self.pod)
+    }
+
+    fn stays_for(&mut self, seconds: u64) -> bool {
+        self.bed.pass(seconds);
+        self.bed.get("Pod", self.pod.name()).is_some_and(|pod| pod.uid() == self.pod.uid())
+    }
+
+    fn confirm_dead(&mut self) {
+        let taint = json!({"key": OUT_OF_SERVICE, "value": "confirmed-dead", "effect": "NoExecute"});
+        self.bed
+            .change("Node", &self.node, |node| node.0["spec"]["taints"].as_array_mut().unwrap().push(taint));
+    }
+}
+
+#[test]
+fn a_fenced_pod_is_replaced_once_its_lease_has_expired() {
+    for health in [Health::Dead, Health::Away] {
+        for (kind, workload) in [("StatefulSet", stateful_set("db", 1)), ("Job", job("work", 3))] {
+            let mut case = Case::new(kind, workload, true);
+            case.mark(health);
+            assert!(case.stays_for(12) && !case.stays_for(1), "{kind} on a node that is {health:?}");
+            assert_ne!(case.bed.active()[0].text("/spec/nodeName"), case.node);
+        }
+    }
+}
+
+#[test]
+fn the_wait_starts_over_with_a_new_leader_and_with_any_moment_of_health() {
+    let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(12));
+    case.bed.new_leader();
+    assert!(case.stays_for(12));
+    case.mark(Health::Well);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(12) && !case.stays_for(1));
+}
+
+#[test]
+fn a_replacement_is_refused_if_the_node_returns_before_it_is_committed() {
+    let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(12));
+    case.bed.millis += 1_000;
+    let batches = case.bed.plan();
+    case.mark(Health::Well);
+    assert!(!batches.is_empty() && batches.into_iter().all(|batch| !case.bed.apply(batch)));
+    assert!(case.stays_for(60));
+}
+
+#[test]
+fn scaling_down_and_removing_the_node_also_wait_for_the_lease() {
+    let mut set = stateful_set("db", 1);
+    set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(0);
+    let mut case = Case::new("StatefulSet", set.clone(), true);
+    case.mark(Health::Dead);
+    case.bed.change("StatefulSet", "db", |set| set.0["spec"]["replicas"] = json!(0));
+    assert!(case.stays_for(12) && !case.stays_for(1));
+
+    let mut case = Case::new("StatefulSet", set, true);
+    case.bed.delete("Node", &case.node.clone(), None);
+    assert!(case.stays_for(12) && !case.stays_for(1));
+}
+
+#[test]
+fn a_pod_of_a_disarmed_node_waits_for_an_operator() {
+    let mut case = Case::new("StatefulSet", stateful_set("db", 1), false);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(10_000));
+    let advice = format!("skein node confirm-dead {}", case.node);
+    assert!(case.bed.events.iter().any(|(_, message)| message.contains(&advice)));
+    case.confirm_dead();
+    assert!(!case.stays_for(0));
+    case.mark(Health::Well);
+    assert!(!health::is_out_of_service(&case.bed.get("Node", &case.node).unwrap()));
+}
+
+#[test]
+fn an_annotation_on_the_pod_or_its_owner_restores_immediate_replacement() {
+    for pointer in ["/metadata", "/spec/template/metadata"] {
+        let mut set = stateful_set("db", 1);
+        set.pointer_mut(pointer).unwrap()["annotations"] = json!({api::FENCING: "false"});
+        let mut case = Case::new("StatefulSet", set, true);
+        assert_eq!(case.lease(), None);
+        case.mark(Health::Dead);
+        assert!(!case.stays_for(0));
+    }
+}
+
+#[test]
+fn a_toleration_delays_the_replacement_of_any_pod() {
+    let mut case = Case::new("StatefulSet", tolerating(stateful_set("db", 1), json!(100)), true);
+    assert_eq!(case.lease(), Some(110));
+    case.mark(Health::Dead);
+    assert!(case.stays_for(112) && !case.stays_for(1));
+
+    let mut case = Case::new("Deployment", tolerating(deployment("web", 1), json!(100)), true);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(99) && !case.stays_for(2));
+
+    for (kind, workload) in [("StatefulSet", stateful_set("db", 1)), ("Deployment", deployment("web", 1))] {
+        let mut case = Case::new(kind, tolerating(workload, json!(null)), true);
+        assert_eq!(case.lease(), None);
+        case.mark(Health::Dead);
+        assert!(case.stays_for(100_000));
+    }
+}
+
+#[test]
+fn a_pod_that_tolerates_every_taint_still_fails_over_at_once() {
+    let mut web = deployment("web", 1);
+    web["spec"]["template"]["spec"]["tolerations"] = json!([{"operator": "Exists"}]);
+    let mut case = Case::new("Deployment", web, true);
+    case.mark(Health::Dead);
+    assert!(!case.stays_for(0));
+}
+
+#[test]
+fn a_pod_that_cannot_run_elsewhere_is_neither_frozen_nor_replaced() {
+    let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    let pins = [
+        ("/spec", "volumeClaimTemplates", json!([claim])),
+        ("/spec/template/spec", "nodeName", json!("b")),
+        ("/spec/template/spec", "nodeSelector", json!({"kubernetes.io/hostname": "b"})),
+    ];
+    for (pointer, field, value) in pins {
+        for (kind, mut workload) in
+            [("StatefulSet", stateful_set("db", 1)), ("Deployment", deployment("web", 1))]
+        {
+            if kind == "Deployment" && field == "volumeClaimTemplates" {
+                continue;
+            }
+            workload.pointer_mut(pointer).unwrap()[field] = value.clone();
+            let mut case = Case::new(kind, workload, true);
+            assert_eq!(case.lease(), None, "{kind} with {field}");
+            for health in [Health::Away, Health::Dead] {
+                case.mark(health);
+                assert!(case.stays_for(1_000) && case.bed.active().len() == 1, "{kind} with {field}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_pinned_pod_is_replaced_once_another_node_matches() {
+    let mut web = deployment("web", 1);
+    web["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "b"});
+    let mut case = Case::new("Deployment", web, true);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(60));
+    case.bed.change("Node", "c", |node| node.set_label("kubernetes.io/hostname", "b"));
+    assert!(!case.stays_for(0));
+}
+
+#[test]
+fn the_last_attempt_of_a_job_outlives_a_short_partition_and_then_counts_as_failed() {
+    let mut case = Case::new("Job", job("once", 0), true);
+    assert_eq!(case.lease(), None);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(44) && !case.stays_for(2));
+    assert_eq!(case.bed.get("Job", "once").unwrap().int("/status/failed"), 1);
+    assert!(case.bed.active().is_empty());
+}

@@ -2,13 +2,14 @@
 //!
 //! Decides nothing. An action is complete in itself: the executor looks nothing up in the desired state.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use crate::desired::{NetworkId, NodeName, PodUid, ServiceId};
 use crate::net::{Ipv4Net, LinkName, Mac};
-use crate::observed::{Flow, Route};
+use crate::observed::{Flow, Frontend, Route};
 use crate::table::{Chain, Element};
 
 /// What a pass will do, in this order, and what it already knows to be impossible.
@@ -63,6 +64,8 @@ pub enum Action {
     Table(Transaction),
     /// Delete tracked connections, so that their next packet is translated anew.
     Forget { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
+    /// Delete the tracked UDP flows that began before these frontends had endpoints, and so bypass them.
+    ForgetBypassing { frontends: BTreeSet<Frontend> },
 }
 
 impl Action {
@@ -89,7 +92,7 @@ impl Action {
             Self::AttachPod { address, .. } => format!("its eth0 lacks {address}, its gateway or its routes"),
             Self::Table(transaction) => return transaction.differences(),
             // Connections come and go by themselves.
-            Self::Forget { .. } => return Vec::new(),
+            Self::Forget { .. } | Self::ForgetBypassing { .. } => return Vec::new(),
         }]
     }
 }

@@ -38,6 +38,8 @@ pub struct Observed {
     pub table: Option<Table>,
     /// Tracked connections that were translated to an endpoint and have not been answered (or are UDP).
     pub flows: BTreeSet<Flow>,
+    /// UDP frontends with endpoints that a tracked flow bypasses.
+    pub bypassed: BTreeSet<Frontend>,
     /// Blocks of dead nodes whose connections have been cut.
     pub cut_blocks: BTreeSet<Ipv4Net>,
     /// Rules can ask whether a socket listens (the module nft_socket).
@@ -201,6 +203,7 @@ impl Observed {
                 self.flows.retain(|flow| !flows.contains(flow));
                 self.cut_blocks.extend(dead);
             }
+            Action::ForgetBypassing { frontends } => self.bypassed.retain(|one| !frontends.contains(one)),
         }
     }
 

@@ -27,8 +27,12 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     wanted.remove_links(&mut draft);
     let table = rules::Wanted::of(desired, &peers, &pods, &frontends, observed);
     let changes = table.changes(observed.table.as_ref());
+    let bypassed = services::bypassed(&frontends, &changes.first, observed);
     draft.table(changes.first);
     services::forget(desired, &frontends, observed, &mut draft);
+    if !bypassed.is_empty() {
+        draft.push(Subject::Rules, Action::ForgetBypassing { frontends: bypassed });
+    }
     wanted.settle(&mut draft);
     draft.table(changes.cleanup);
     draft.plan

@@ -18,7 +18,7 @@ use super::socket::Requester;
 use crate::action::Action;
 use crate::desired::{Desired, Protocol};
 use crate::net::{HELD_LABEL, Ipv4Net, LOOPBACK_LABEL, LinkName};
-use crate::observed::{Flow, Route};
+use crate::observed::{Flow, Frontend, Route};
 use crate::table::script;
 
 /// From this many bytes on, a script goes to a process of its own.
@@ -119,6 +119,10 @@ impl Tools<'_> {
                 let done = self.forget(flows, dead);
                 self.said("delete tracked connections".to_owned(), done)
             }
+            Action::ForgetBypassing { frontends } => {
+                let done = self.forget_bypassing(frontends);
+                self.said("delete tracked UDP flows".to_owned(), done)
+            }
             Action::PutRoute { .. } | Action::DeleteRoute { .. } => self.apply_route(action),
             _ => self.apply_entry(action),
         }
@@ -192,18 +196,29 @@ impl Tools<'_> {
         let flows: BTreeSet<&Flow> = flows.iter().collect();
         let protocols: Vec<Protocol> = flows.iter().map(|flow| flow.frontend.protocol()).collect();
         let left = |found: &Translated| {
-            let frontend = observe::frontend_of(found, self.desired);
-            frontend.is_some_and(|frontend| flows.contains(&Flow { frontend, endpoint: found.endpoint }))
+            // The desired state no longer knows the address of a removed load balancer or host port.
+            let direct = Frontend::Vip { address: found.address, protocol: found.protocol, port: found.port };
+            let mut frontends = observe::frontend_of(found, self.desired).into_iter().chain([direct]);
+            frontends.any(|frontend| flows.contains(&Flow { frontend, endpoint: found.endpoint }))
         };
         for found in conntrack::movable(self.netfilter, &protocols)?.iter().filter(|found| left(found)) {
-            conntrack::delete(self.netfilter, found)?;
+            conntrack::delete(self.netfilter, &found.key)?;
         }
         if dead.is_empty() {
             return Ok(());
         }
         let cut = |found: &&Translated| dead.iter().any(|block| block.contains(found.endpoint.address));
         for found in conntrack::translated(self.netfilter, Which::All)?.iter().filter(cut) {
-            conntrack::delete(self.netfilter, found)?;
+            conntrack::delete(self.netfilter, &found.key)?;
+        }
+        Ok(())
+    }
+
+    fn forget_bypassing(&self, frontends: &BTreeSet<Frontend>) -> io::Result<()> {
+        for flow in conntrack::untranslated(self.netfilter)? {
+            if observe::bypassed_by(&flow, self.desired).any(|frontend| frontends.contains(&frontend)) {
+                conntrack::delete(self.netfilter, &flow.key)?;
+            }
         }
         Ok(())
     }

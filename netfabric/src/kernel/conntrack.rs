@@ -1,9 +1,9 @@
-//! Tracked connections by ctnetlink: listing those that were translated, deleting single ones.
+//! Tracked connections by ctnetlink: listing them by their translation, deleting single ones.
 //!
 //! Decides nothing; the caller says which.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use netlink_packet_core::{DefaultNla, Emitable, NLM_F_DUMP, NetlinkMessage, NetlinkPayload, Nla};
 use netlink_packet_netfilter::conntrack::{
@@ -37,7 +37,33 @@ pub struct Translated {
     pub endpoint: Endpoint,
     /// Whether anything came back.
     pub answered: bool,
-    original: Vec<Tuple>,
+    /// Identifies it for [`delete`].
+    pub key: Key,
+}
+
+/// A UDP flow whose destination was not translated.
+#[derive(Debug, Clone)]
+pub struct Untranslated {
+    /// The sender of its first packet.
+    pub source: Ipv4Addr,
+    /// Where its first packet was sent.
+    pub destination: SocketAddrV4,
+    /// Where replies are expected, if its source was translated.
+    pub masqueraded_as: Option<SocketAddrV4>,
+    /// Identifies it for [`delete`].
+    pub key: Key,
+}
+
+/// The original direction of a connection, as the kernel reported it.
+#[derive(Debug, Clone)]
+pub struct Key(Vec<Tuple>);
+
+/// A conntrack entry.
+struct Entry {
+    key: Key,
+    first: Direction,
+    back: Direction,
+    status: Status,
 }
 
 /// One direction of a connection.
@@ -66,11 +92,26 @@ pub enum Which {
 pub fn translated(netfilter: &Requester, which: Which) -> io::Result<Vec<Translated>> {
     let unanswered = matches!(which, Which::Unanswered);
     let mask = if unanswered { Status::DstNat | Status::SeenReply } else { Status::DstNat };
+    dump(netfilter, (Status::DstNat, mask), matches!(which, Which::Udp), Entry::translated)
+}
+
+/// UDP flows over IPv4 whose destination was not translated.
+pub fn untranslated(netfilter: &Requester) -> io::Result<Vec<Untranslated>> {
+    dump(netfilter, (Status::empty(), Status::DstNat), true, Entry::untranslated)
+}
+
+/// Lists the entries that have `status` within `mask`.
+fn dump<T>(
+    netfilter: &Requester,
+    (status, mask): (Status, Status),
+    only_udp: bool,
+    convert: fn(Entry) -> Option<T>,
+) -> io::Result<Vec<T>> {
     let mut attributes = vec![
-        plain(&ConntrackAttribute::CtaStatus(Status::DstNat)),
+        plain(&ConntrackAttribute::CtaStatus(status)),
         DefaultNla::new(STATUS_MASK, mask.bits().to_be_bytes().to_vec()),
     ];
-    if matches!(which, Which::Udp) {
+    if only_udp {
         let udp = Tuple::Proto(vec![ProtoTuple::Protocol(Number::Udp)]);
         let flags = DefaultNla::new(FILTER_ORIG_FLAGS, FILTER_BY_PROTO.to_ne_bytes().to_vec());
         let mut filter = vec![0; flags.buffer_len()];
@@ -80,7 +121,7 @@ pub fn translated(netfilter: &Requester, which: Which) -> io::Result<Vec<Transla
     }
     let get = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
     let mut found = Vec::new();
-    netfilter.exchange(request(get), NLM_F_DUMP, |answer| found.extend(read(answer)))?;
+    netfilter.exchange(request(get), NLM_F_DUMP, |answer| found.extend(read(answer).and_then(convert)))?;
     Ok(found)
 }
 
@@ -114,8 +155,8 @@ pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<
 }
 
 /// Deletes a connection; one that has ended meanwhile is no error.
-pub fn delete(netfilter: &Requester, connection: &Translated) -> io::Result<()> {
-    let which = vec![ConntrackAttribute::CtaTupleOrig(connection.original.clone())];
+pub fn delete(netfilter: &Requester, key: &Key) -> io::Result<()> {
+    let which = vec![ConntrackAttribute::CtaTupleOrig(key.0.clone())];
     match netfilter.change(request(ConntrackMessage::Delete(which))) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
         result => result,
@@ -123,7 +164,7 @@ pub fn delete(netfilter: &Requester, connection: &Translated) -> io::Result<()> 
 }
 
 /// `None` also for what the crate cannot decode: a connection that is not understood is left alone.
-fn read(answer: Raw<'_>) -> Option<Translated> {
+fn read(answer: Raw<'_>) -> Option<Entry> {
     let message = NetlinkMessage::<NetfilterMessage>::deserialize(answer.into_inner()).ok()?;
     let NetlinkPayload::InnerMessage(message) = message.payload else { return None };
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = message.inner else {
@@ -138,23 +179,40 @@ fn read(answer: Raw<'_>) -> Option<Translated> {
             _ => {}
         }
     }
-    if !status.contains(Status::DstNat) {
-        return None;
+    Some(Entry { first: direction(&original), back: direction(&answer), key: Key(original), status })
+}
+
+impl Entry {
+    fn translated(self) -> Option<Translated> {
+        let Entry { key, first, back, status } = self;
+        let protocol = match first.protocol.filter(|_| status.contains(Status::DstNat))? {
+            Number::Tcp => Protocol::Tcp,
+            Number::Udp => Protocol::Udp,
+            _ => return None,
+        };
+        Some(Translated {
+            protocol,
+            address: first.destination?,
+            port: first.destination_port?,
+            endpoint: Endpoint { address: back.source?, port: back.source_port? },
+            answered: status.contains(Status::SeenReply),
+            key,
+        })
     }
-    let (first, back) = (direction(&original), direction(&answer));
-    let protocol = match first.protocol? {
-        Number::Tcp => Protocol::Tcp,
-        Number::Udp => Protocol::Udp,
-        _ => return None,
-    };
-    Some(Translated {
-        protocol,
-        address: first.destination?,
-        port: first.destination_port?,
-        endpoint: Endpoint { address: back.source?, port: back.source_port? },
-        answered: status.contains(Status::SeenReply),
-        original,
-    })
+
+    fn untranslated(self) -> Option<Untranslated> {
+        let Entry { key, first, back, status } = self;
+        if status.contains(Status::DstNat) || first.protocol? != Number::Udp {
+            return None;
+        }
+        let replies_to = SocketAddrV4::new(back.destination?, back.destination_port?);
+        Some(Untranslated {
+            source: first.source?,
+            destination: SocketAddrV4::new(first.destination?, first.destination_port?),
+            masqueraded_as: status.contains(Status::SrcNat).then_some(replies_to),
+            key,
+        })
+    }
 }
 
 fn direction(tuples: &[Tuple]) -> Direction {

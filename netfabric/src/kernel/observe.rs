@@ -3,9 +3,9 @@
 //! Decides what is ours: interfaces by name and group, routes by protocol number, addresses by interface or label, the
 //! table by name. Must not let anything else into the parts that plans remove from.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 
 use netlink_packet_route::route::RouteType;
@@ -22,7 +22,7 @@ use crate::desired::{Desired, Protocol};
 use crate::firewall;
 use crate::net::{HELD_LABEL, LINK_GROUP, LOOPBACK_LABEL, LinkName};
 use crate::observed::{Flow, Frontend, Link, LinkKind, Observed, PodEnd, Route, Underlay};
-use crate::table::{NAME, read};
+use crate::table::{Element, NAME, read};
 
 /// The kernel settings that are looked at.
 pub const SYSCTLS: &[&str] = &["net/ipv4/ip_forward"];
@@ -203,7 +203,35 @@ fn take_flows(observed: &mut Observed, netfilter: &Requester, desired: &Desired)
             observed.flows.insert(Flow { frontend, endpoint: found.endpoint });
         }
     }
+    let elements = observed.table.iter().flat_map(|table| &table.elements);
+    let served = elements.filter_map(|element| match element {
+        Element::Draw(frontend, _) if frontend.protocol() == Protocol::Udp => Some(*frontend),
+        _ => None,
+    });
+    let served: BTreeSet<Frontend> = served.collect();
+    if !served.is_empty() {
+        let flows = conntrack::untranslated(netfilter)
+            .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
+        let bypassed = flows.iter().flat_map(|flow| bypassed_by(flow, desired));
+        observed.bypassed = bypassed.filter(|frontend| served.contains(frontend)).collect();
+    }
     Ok(())
+}
+
+/// The frontends whose datagrams would match this flow and so never reach the rules: those at its destination and, if it
+/// belongs to a pod that is gone, those at the address and port to which it was masqueraded.
+pub fn bypassed_by(flow: &conntrack::Untranslated, desired: &Desired) -> impl Iterator<Item = Frontend> {
+    let is_orphaned = |_: &SocketAddrV4| {
+        desired.networks.iter().any(|network| network.block.contains(flow.source))
+            && !desired.pods.iter().any(|pod| pod.address == flow.source)
+    };
+    let places = [Some(flow.destination), flow.masqueraded_as.filter(is_orphaned)];
+    places.into_iter().flatten().flat_map(|place| {
+        let (address, protocol, port) = (*place.ip(), Protocol::Udp, place.port());
+        let node_port = desired.node_port_addresses.contains(&address);
+        let node_port = node_port.then_some(Frontend::NodePort { protocol, port });
+        node_port.into_iter().chain([Frontend::Vip { address, protocol, port }])
+    })
 }
 
 /// The service that a connection arrived at; `None` for translations that another program made.

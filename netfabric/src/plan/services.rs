@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Draft;
 use super::pods::Pod;
-use crate::action::{Action, Subject};
+use crate::action::{Action, Subject, Transaction};
 use crate::desired::{Desired, Endpoint, Protocol, Service};
 use crate::observed::{Flow, Frontend, Observed};
 use crate::table::layout::chosen;
@@ -131,6 +131,28 @@ pub fn forget(desired: &Desired, frontends: &Frontends, observed: &Observed, dra
     if !flows.is_empty() || !dead.is_empty() {
         draft.push(Subject::Rules, Action::Forget { flows: flows.into_iter().collect(), dead });
     }
+}
+
+/// The UDP frontends that tracked flows may bypass once `change` is applied. Only the first datagram of a flow is matched
+/// against the rules, and a sender that keeps sending keeps its flow from expiring.
+pub fn bypassed(frontends: &Frontends, change: &Transaction, observed: &Observed) -> BTreeSet<Frontend> {
+    let has_new_address = change.add.iter().any(|element| matches!(element, Element::NodeAddress(_)));
+    let drawn = |elements: &[Element]| -> BTreeSet<Frontend> {
+        let frontends = elements.iter().filter_map(|element| match element {
+            Element::Draw(frontend, _) => Some(*frontend),
+            _ => None,
+        });
+        frontends.collect()
+    };
+    // A frontend in both sets only changes its number of endpoints.
+    let opened = &drawn(&change.add) - &drawn(&change.remove);
+    let served = frontends.iter().filter(|(one, ends)| one.protocol() == Protocol::Udp && !ends.is_empty());
+    let is_affected = |frontend: &Frontend| {
+        opened.contains(frontend)
+            || observed.bypassed.contains(frontend)
+            || has_new_address && matches!(frontend, Frontend::NodePort { .. })
+    };
+    served.map(|(frontend, _)| *frontend).filter(is_affected).collect()
 }
 
 #[cfg(test)]

@@ -134,6 +134,39 @@ fn connections_to_endpoints_that_left_are_forgotten() {
 }
 
 #[test]
+fn udp_flows_that_bypass_a_frontend_are_forgotten_once_it_has_endpoints() {
+    fn forgotten(state: &Desired, observed: &mut Observed) -> Vec<String> {
+        let actions = settle(state, observed);
+        assert_settled(state, observed);
+        let frontends = actions.into_iter().flat_map(|action| match action {
+            Action::ForgetBypassing { frontends } => frontends,
+            _ => BTreeSet::new(),
+        });
+        frontends.map(|frontend| frontend.to_string()).collect()
+    }
+    let udp = |endpoints| {
+        let mut service = service("log", 3, endpoints);
+        service.ports[0].protocol = Protocol::Udp;
+        vec![service]
+    };
+    let (mut state, mut observed) = (desired(), empty_machine());
+    assert_eq!(forgotten(&state, &mut observed), [""; 0], "TCP clients reconnect");
+    state.services = udp(&[]);
+    assert_eq!(forgotten(&state, &mut observed), [""; 0], "no endpoints yet");
+    state.services = udp(&[10]);
+    assert_eq!(forgotten(&state, &mut observed), ["10.43.1.3:80/udp", "node port 30003/udp"]);
+    state.services = udp(&[10, 11]);
+    assert_eq!(forgotten(&state, &mut observed), [""; 0], "scaling does not list the kernel's flows");
+    state.pods[0].host_ports = vec![HostPort { protocol: Protocol::Udp, ..host_port(514) }];
+    assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp"]);
+    state.node_port_addresses.insert(Ipv4Addr::new(192, 168, 0, 9));
+    assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp", "node port 30003/udp"]);
+    // As found by an agent whose predecessor was killed between the rules and the deletion.
+    observed.bypassed.insert(Frontend::NodePort { protocol: Protocol::Udp, port: 514 });
+    assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp"]);
+}
+
+#[test]
 fn a_dead_nodes_connections_are_cut_once() {
     let mut observed = empty_machine();
     let mut state = desired();

@@ -92,6 +92,11 @@ fn marked(word: &str, colour: &str) -> String {
     }
 }
 
+/// Pads text with spaces to `width` characters. `format!` panics on a width above 65,535.
+pub fn padded(text: &str, width: usize) -> String {
+    format!("{text}{}", " ".repeat(width.saturating_sub(text.chars().count())))
+}
+
 /// Lays out rows under headers, columns three spaces apart.
 pub fn layout(headers: &[String], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = headers.iter().map(|header| header.chars().count()).collect();
@@ -101,9 +106,8 @@ pub fn layout(headers: &[String], rows: &[Vec<String>]) -> String {
         }
     }
     let line = |cells: &[String]| {
-        let padded: Vec<String> =
-            cells.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        format!("{}\n", padded.join("   ").trim_end())
+        let cells: Vec<String> = cells.iter().zip(&widths).map(|(cell, width)| padded(cell, *width)).collect();
+        format!("{}\n", cells.join("   ").trim_end())
     };
     let mut text = if headers.is_empty() { String::new() } else { line(headers) };
     rows.iter().for_each(|row| text.push_str(&line(row)));
@@ -164,6 +168,13 @@ pub fn json(value: &Value) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_cell_may_have_any_width() {
+        let wide = "x".repeat(70_000);
+        let text = layout(&["A".into(), "B".into()], &[vec![wide.clone(), "ä".into()]]);
+        assert_eq!(text, format!("A{}B\n{wide}   ä\n", " ".repeat(70_002)));
+    }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {

@@ -7,6 +7,7 @@ pub mod filters;
 mod inspect;
 mod list;
 pub mod names;
+pub mod ports;
 mod prune;
 mod usage;
 
@@ -235,7 +236,7 @@ impl Named {
         let (word, wanted) = (&self.containers[0], self.containers.get(1));
         let pod = pods::found(client, &self.namespace, word).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-        let lines = containers.flat_map(list::ports).filter_map(|line| {
+        let lines = containers.flat_map(ports::each).filter_map(|line| {
             let (outer, inner) = line.split_once("->")?;
             match wanted {
                 None => Some(format!("{inner} -> {outer}\n")),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::filters::{Filters, has_label, is_named};
 use super::inspect::{command, image_of, labels};
-use super::{SHORT, names};
+use super::{SHORT, names, ports};
 use crate::client::Client;
 use crate::commands::run::is_lost;
 use crate::commands::{CommandError, images, pods, words};
@@ -156,7 +156,7 @@ fn rows(pod: &Value, known: &BTreeMap<&str, Value>, now: Timestamp, whole: bool)
             "Image": images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
             "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
             "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": words,
-            "Ports": if state == "running" { ports(spec).join(", ") } else { String::new() },
+            "Ports": if state == "running" { ports::summary(spec).join(", ") } else { String::new() },
             "Mounts": mounts.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
             "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::shown(pod).into() },
             "Namespace": text("/metadata/namespace"),
@@ -195,22 +195,6 @@ pub fn state(pod: &Value, status: &Value, now: Timestamp) -> (&'static str, Stri
         }
         None => ("created", format!("Created: {reason}")),
     }
-}
-
-/// `0.0.0.0:8080->80/tcp`
-pub fn ports(container: &Value) -> Vec<String> {
-    let ports = container["ports"].as_array().into_iter().flatten().map(|port| {
-        let inner = format!(
-            "{}/{}",
-            port["containerPort"],
-            port["protocol"].as_str().unwrap_or("TCP").to_lowercase()
-        );
-        match port["hostPort"].as_u64() {
-            Some(host) => format!("{}:{host}->{inner}", port["hostIP"].as_str().unwrap_or("0.0.0.0")),
-            None => inner,
-        }
-    });
-    ports.collect()
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Page {
                     let width = self.width(at, *depth);
                     for (index, value) in values.iter().enumerate() {
                         let label = if index == 0 { format!("{label}:") } else { String::new() };
-                        let line = format!("{}{label:<width$}{value}", pad(*depth));
+                        let line = format!("{}{}{value}", pad(*depth), output::padded(&label, width));
                         text.push_str(&format!("{}\n", line.trim_end()));
                     }
                 }

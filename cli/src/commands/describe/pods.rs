@@ -5,6 +5,7 @@
 use serde_json::Value;
 
 use super::page::{Page, at, conditions, items, labels, opening, or, owner, pairs, plain, truth};
+use crate::commands::containers::ports;
 
 pub fn pod(object: &Value) -> Page {
     let mut page = Page::default();
@@ -78,9 +79,7 @@ fn container(page: &mut Page, depth: usize, spec: &Value, status: Option<&Value>
     if let Some(status) = status {
         page.some(depth, "Image ID", &status["imageID"]);
     }
-    let ports = items(spec, "/ports").iter();
-    let ports = ports.map(|port| format!("{}/{}", port["containerPort"], or(port, "/protocol", "TCP")));
-    page.field(depth, "Ports", join(ports.collect()));
+    page.field(depth, "Ports", join(ports::of_container(spec)));
     for (label, field) in [("Command", "command"), ("Args", "args")] {
         let words: Vec<String> = spec[field].as_array().into_iter().flatten().map(plain).collect();
         if !words.is_empty() {

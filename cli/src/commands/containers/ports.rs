@@ -80,9 +80,7 @@ mod tests {
 
     #[test]
     fn consecutive_ports_are_one_range() {
-        let port = |host: u16, container: u16, protocol| {
-            json!({"hostPort": host, "containerPort": container, "protocol": protocol})
-        };
+        let port = |host: u16, container: u16, protocol| json!({"hostPort": host, "containerPort": container, "protocol": protocol});
         let mut ports: Vec<Value> = (10_000..=13_000).map(|number| port(number, number, "UDP")).collect();
         ports.extend([port(13_001, 13_001, "TCP"), port(90, 80, "TCP"), port(91, 81, "TCP")]);
         ports.extend([port(95, 82, "TCP"), json!({"containerPort": 83})]);

@@ -6,6 +6,7 @@ pub(crate) mod admission;
 mod budget;
 pub(crate) mod delete;
 pub(crate) mod events;
+pub(crate) mod holds;
 pub(crate) mod list;
 pub(crate) mod namespace;
 pub(crate) mod network;

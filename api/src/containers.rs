@@ -2,6 +2,8 @@
 //!
 //! Decides by which annotations a pod says so: it has no fields for it. Must not decide what follows.
 
+use serde_json::{Value, json};
+
 use crate::Object;
 
 /// The pod is such a container.
@@ -30,6 +32,16 @@ pub const HOSTNAME: &str = "skein.dev/hostname";
 pub const FILLED: &str = "skein.dev/filled";
 /// The claim is a volume as docker knows them, and no workload's.
 pub const VOLUME: &str = "skein.dev/volume";
+/// The value of [`VOLUME`] for a volume that a user named.
+pub const NAMED: &str = "named";
+/// The value of [`VOLUME`] for a volume with a generated name.
+pub const ANONYMOUS: &str = "anonymous";
+/// The image that it is pinned to, as `NAME=DIGEST`. The pin lapses when the pod names another image.
+pub const IMAGE: &str = "skein.dev/image";
+/// Options of its tmpfs mounts, between commas, each after its volume's name: `v0:mode=700,v0:uid=5,v1:noexec`.
+pub const TMPFS: &str = "skein.dev/tmpfs";
+/// The prefix of the pod's names for the anonymous volumes that were created for it.
+pub const ANONYMOUS_PREFIX: &str = "anonymous-";
 
 pub fn said<'a>(pod: &'a Object, name: &str) -> Option<&'a str> {
     pod.0["metadata"]["annotations"][name].as_str()
@@ -63,4 +75,72 @@ pub fn grace(pod: &Object) -> i64 {
 pub fn is_last_try(pod: &Object, attempt: u32) -> bool {
     let retries = said(pod, RETRIES).and_then(|count| count.parse::<u32>().ok());
     retries.is_some_and(|retries| attempt >= run(pod).saturating_add(retries))
+}
+
+/// The manifest digest of a container's image: the one that it last ran with, else the one that it was created with.
+/// `None` for other pods, whose image name is resolved at every start.
+pub fn image(pod: &Object) -> Option<&str> {
+    let name = pod.text("/spec/containers/0/image");
+    let status = &pod.0["status"]["containerStatuses"][0];
+    let ran = status["imageID"].as_str().filter(|digest| !digest.is_empty() && status["image"] == name);
+    let created = || said(pod, IMAGE)?.strip_prefix(name)?.strip_prefix('=');
+    ran.or_else(created).filter(|_| is(pod, CONTAINER))
+}
+
+/// Pins the image name of a container to a manifest digest.
+pub fn pin(pod: &mut Object, digest: &str) {
+    let pin = format!("{}={digest}", pod.text("/spec/containers/0/image"));
+    pod.set_annotation(IMAGE, &pin);
+}
+
+/// The claim behind a volume; `sort` is [`NAMED`] or [`ANONYMOUS`]. The size is required, but not enforced.
+pub fn claim(name: &str, sort: &str) -> Object {
+    let mut claim = Object(json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": name, "annotations": {VOLUME: sort}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    }));
+    if sort == ANONYMOUS {
+        // An image with a VOLUME must run even if the default class has no provisioner.
+        claim.set(&["spec", "storageClassName"], json!("local-path"));
+    }
+    claim
+}
+
+/// A name for an anonymous volume: 64 hexadecimal digits, as in Docker.
+pub fn anonymous_name(random: impl Fn() -> u64) -> String {
+    [(); 4].map(|()| format!("{:016x}", random())).concat()
+}
+
+/// The claim of an item of a container's `spec.volumes`, if it was created for that container.
+pub fn anonymous_claim(volume: &Value) -> Option<&str> {
+    let is_anonymous = volume["name"].as_str()?.starts_with(ANONYMOUS_PREFIX);
+    volume["persistentVolumeClaim"]["claimName"].as_str().filter(|_| is_anonymous)
+}
+
+/// The claims that `rm -v` and `--rm` remove with a container.
+pub fn anonymous_claims(pod: &Object) -> impl Iterator<Item = &str> {
+    pod.list("/spec/volumes").iter().filter(|_| is(pod, CONTAINER)).filter_map(anonymous_claim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_pinned_until_its_pod_names_another_image() {
+        let metadata = json!({"annotations": {CONTAINER: "true"}});
+        let mut pod = Object(json!({"metadata": metadata, "spec": {"containers": [{"image": "app:1"}]}}));
+        assert_eq!(image(&pod), None);
+        pin(&mut pod, "sha256:1");
+        pod.set(&["status", "containerStatuses"], json!([{"image": "app:1", "imageID": ""}]));
+        assert_eq!(image(&pod), Some("sha256:1"));
+        pod.0["status"]["containerStatuses"][0]["imageID"] = json!("sha256:2");
+        assert_eq!(image(&pod), Some("sha256:2"), "an agent without pins ran a newer one: no downgrade");
+        let mut plain = pod.clone();
+        plain.set_annotation(CONTAINER, "false");
+        assert_eq!(image(&plain), None);
+        pod.0["spec"]["containers"][0]["image"] = json!("app");
+        assert_eq!(image(&pod), None);
+    }
 }

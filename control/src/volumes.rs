@@ -3,6 +3,7 @@
 //! Decides phases, protection, and the volume of every claim that does not wait for its first pod: those are the scheduler's, which binds a
 //! claim together with the pod ([`crate::scheduler`]). Must not remove directories: the agent of their machine does.
 
+pub mod anonymous;
 pub mod binding;
 pub mod class;
 pub mod directory;

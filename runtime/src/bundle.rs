@@ -148,7 +148,9 @@ fn mounts(input: &BundleInput) -> Result<Value, BundleError> {
             return Err(BundleError::BadTarget(bind.target.clone()));
         }
         let mode = if bind.read_only { "ro" } else { "rw" };
-        let options = ["rbind", "rprivate", "nosuid", "nodev", mode];
+        let mut options = vec!["rbind", "rprivate", "nosuid", "nodev", mode];
+        let tmpfs = input.spec.tmpfs.get(&bind.target).into_iter();
+        options.extend(tmpfs.flat_map(|tmpfs| &tmpfs.flags).map(String::as_str));
         mounts.push(json!({
             "destination": bind.target, "type": "bind", "source": bind.source, "options": options,
         }));

@@ -128,6 +128,18 @@ pub struct ContainerSpec {
     pub awaits_viewer: bool,
     /// Targets of mounts that get what the image has there, if they are empty.
     pub filled: Vec<String>,
+    /// Options of tmpfs mounts, by their targets.
+    pub tmpfs: BTreeMap<String, TmpfsOptions>,
+}
+
+/// How a tmpfs differs from one that is open to everyone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TmpfsOptions {
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    /// Mount flags such as `noexec`.
+    pub flags: Vec<String>,
 }
 
 impl ContainerSpec {
@@ -155,6 +167,7 @@ impl ContainerSpec {
             keeps_files: false,
             awaits_viewer: false,
             filled: Vec::new(),
+            tmpfs: BTreeMap::new(),
         }
     }
 }

@@ -3,6 +3,8 @@
 //! Decides when there is too little of it, what is thrown away then, and which pods had better be made elsewhere. The store's log looks after
 //! its own disk ([`crate::store`]); it must not touch that.
 
+pub(crate) mod pinned;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use crate::node::build::cache;
 use crate::node::images;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::events::Report;
-use crate::objects::{Freshness, Target, decode_object};
+use crate::objects::{Freshness, Target, decode_object, holds};
 
 /// Kubernetes' name for the taint that keeps new pods away.
 pub const TAINT: &str = "node.kubernetes.io/disk-pressure";
@@ -44,6 +46,7 @@ const PLACES: [&str; 2] = ["", "pods"];
 /// Tells which disk has too little room, if one has, until the process ends.
 pub fn watch(cluster: Arc<MemberContext>) -> watch::Receiver<Option<String>> {
     let (sender, receiver) = watch::channel(None);
+    clock::spawn(pinned::run(cluster.clone()));
     clock::spawn(async move {
         let (mut waiting, mut looks) = (BTreeMap::new(), 0u32);
         for round in 1u32.. {
@@ -107,7 +110,8 @@ pub async fn collect(cluster: &MemberContext, keeps_build_cache: bool) {
     let Some(live) = live else { return };
     let pushed = cluster.images.shelves.uploads.needed();
     let cached = cache::blobs(&view).into_iter().filter(|_| keeps_build_cache);
-    let live = live.into_iter().flatten().chain(pushed).chain(cached).collect();
+    let held = holds::all(&view).filter_map(|image| images::digests(&image));
+    let live = live.into_iter().chain(held).flatten().chain(pushed).chain(cached).collect();
     if !keeps_build_cache {
         let directories = cluster.config.data.join(cache::DIRECTORIES);
         let _ = clock::blocking(move || ::images::files::remove_tree(&directories)).await;

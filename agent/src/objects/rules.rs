@@ -11,7 +11,7 @@ use raft_store::View;
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::{namespace, network, pod, secret, service};
+use super::{holds, namespace, network, pod, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -91,6 +91,10 @@ static RULES: [Rules; 18] = [
         kind: "Pod",
         prepare: pod::prepare,
         keep: pod::keep_ephemeral_containers,
+        allocate: |old, new, view, _| match old {
+            None => Ok(holds::take(new, view)),
+            Some(_) => Ok(TransactionBuilder::new()),
+        },
         grace: pod::grace,
         end: pod::end,
         outlives_finalizers: pod::outlives_finalizers,

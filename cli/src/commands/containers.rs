@@ -14,13 +14,15 @@ mod usage;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use api::Object;
+use api::containers::{REMOVE, is};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 
 use super::run::{Run, Standing, Standings, is_container, is_lost, machine, standing};
-use super::{CommandError, cp, exec, logs, pods, words};
+use super::{CommandError, cp, exec, logs, pods, volume, words};
 use crate::client::{Client, escape};
 use crate::output;
 pub use commit::{Commit, diff};
@@ -79,7 +81,7 @@ pub struct Rm {
     /// Also one that runs.
     #[arg(short, long)]
     force: bool,
-    /// Its volumes without a name go with it in any case.
+    /// Also remove its anonymous volumes.
     #[arg(short, long)]
     volumes: bool,
     #[command(flatten)]
@@ -150,13 +152,17 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Standi
     Ok(standings)
 }
 
-/// Frees its name at once, and leaves alone another one that has it by now.
-pub async fn delete(client: &Client, pod: &Value) -> Result<(), CommandError> {
-    let [namespace, name] = place(pod);
+/// Frees its name at once, and leaves alone another one that has it by now. Its anonymous volumes stay, unless `with_volumes`
+/// is set or it was created with `--rm`.
+pub async fn delete(client: &Client, pod: &Value, with_volumes: bool) -> Result<(), CommandError> {
+    let ([namespace, name], object) = (place(pod), Object(pod.clone()));
     let path = words::path(words::kind("pods")?, namespace, name);
     let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
     match client.ask(Method::DELETE, &path, "application/json", options.to_string().into_bytes()).await {
         Err(error) if !matches!(error.code(), Some(404 | 409)) => Err(error.into()),
+        _ if with_volumes || is(&object, REMOVE) => {
+            volume::remove_anonymous(client, namespace, &object).await
+        }
         _ => Ok(()),
     }
 }
@@ -277,7 +283,7 @@ impl Rm {
             // The next one finds its ports and volumes free. A machine that does not answer ends it later.
             let _ = tokio::time::timeout(PATIENCE, end(client, pod, "kill")).await;
         }
-        delete(client, pod).await
+        delete(client, pod, self.volumes).await
     }
 }
 

@@ -184,7 +184,7 @@ impl Rmi {
     }
 }
 
-/// The pods whose containers name an image, in whatever form.
+/// The pods that name an image, in whatever form, and resolve that name at their next start.
 fn users(pods: &Value, name: &str) -> Vec<String> {
     let names = |pod: &&Value| {
         let lists = ["/spec/containers", "/spec/initContainers"];
@@ -193,6 +193,7 @@ fn users(pods: &Value, name: &str) -> Vec<String> {
         images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
     };
     let pods = pods["items"].as_array().into_iter().flatten().filter(names);
+    let pods = pods.filter(|pod| !super::run::is_container(pod));
     pods.map(|pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))).collect()
 }
 

@@ -3,23 +3,27 @@
 //! Decides what is shown until it runs, and which code the command ends with: the container's, or 125 where there is none.
 
 mod machine;
+mod mounts;
 mod pod;
 mod standing;
 mod values;
+mod volumes;
 
 use std::process::ExitCode;
 
-use api::containers::CONTAINER;
+use api::Object;
+use api::containers::{CONTAINER, anonymous_name, pin};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{CommandError, containers, exec, images, pods, words};
+use super::{CommandError, containers, exec, images, pods, volume, words};
 use crate::client::Client;
 use crate::output;
 pub use machine::chosen as machine;
 pub use standing::{Standing, Standings, is_lost, standing};
 pub use values::labels;
+use volumes::Mounts;
 
 /// Exit code where no container ran.
 pub const NOTHING_RAN: u8 = 125;
@@ -62,15 +66,22 @@ pub struct Run {
     #[arg(short = 'P', long)]
     publish_all: bool,
     #[arg(
-        help = "SOURCE:PATH[:ro], where the source is a path of the machine or a volume's name",
+        help = "SOURCE:PATH[:ro], where the source is a host path or a volume's name; PATH alone creates an anonymous volume",
         short,
         long,
         value_name = "VOLUME"
     )]
     volume: Vec<String>,
-    #[arg(help = "type=bind|volume|tmpfs,source=…,target=…[,readonly]", long)]
+    #[arg(
+        help = "type=bind|volume|tmpfs,source=…,target=…[,readonly][,volume-subpath=…][,tmpfs-size=…]",
+        long
+    )]
     mount: Vec<String>,
-    #[arg(help = "A directory in memory: PATH[:size=64m]", long, value_name = "PATH")]
+    #[arg(
+        help = "A directory in memory: PATH[:size=64m,mode=1770,uid=1000,noexec]",
+        long,
+        value_name = "PATH"
+    )]
     tmpfs: Vec<String>,
     /// no, on-failure, on-failure:TRIES, always or unless-stopped.
     #[arg(long, default_value = "no", value_name = "POLICY")]
@@ -178,23 +189,49 @@ impl Run {
             directory: &directory,
             is_missing: &|path| self.node.is_none() && !std::path::Path::new(path).exists(),
         };
-        let (mut pod, named) = pod::pod(self, &around).map_err(usage)?;
-        super::network::place(client, &mut pod, self.network.as_deref(), &self.network_alias).await?;
-        pod["spec"]["containers"][0]["image"] = json!(images::ready(client, self.image(), &self.pull).await?);
-        machine::publish(client, self, &mut pod).await?;
-        for volume in named {
-            super::volume::ready(client, &self.namespace, &volume, node).await?;
+        let mut mounts = Mounts::of_flags(self, &around).map_err(usage)?;
+        let mut pod = pod::pod(self, &around).map_err(usage)?;
+        super::network::place(client, &mut pod.0, self.network.as_deref(), &self.network_alias).await?;
+        let reference = images::ready(client, self.image(), &self.pull).await?;
+        let image = images::described_by(client, &reference).await?;
+        pod.0["spec"]["containers"][0]["image"] = json!(reference);
+        pin(&mut pod, image["Id"].as_str().unwrap_or(""));
+        machine::publish(client, self, &image["Config"]["ExposedPorts"], &mut pod.0).await?;
+        mounts.add_declared(&image["Config"]["Volumes"]);
+        mounts.warnings().for_each(output::warn);
+        let wanted = mounts.apply(&mut pod, || anonymous_name(::agent::clock::random_u64)).map_err(usage)?;
+        match self.create(client, &pod, &wanted, node).await {
+            Ok(made) => self.follow(client, &made).await,
+            Err(error) => {
+                // The first error matters more than a failure of this.
+                let _ = volume::remove_anonymous(client, &self.namespace, &pod).await;
+                Err(error)
+            }
         }
-        let path = words::kind("pods")?.path(Some(&self.namespace));
-        let made = client.ask(Method::POST, &path, "application/json", pod.to_string().into_bytes()).await;
+    }
+
+    /// Creates the volumes, then the pod.
+    async fn create(
+        &self,
+        client: &Client,
+        pod: &Object,
+        volumes: &[volume::Wanted],
+        node: Option<&str>,
+    ) -> Result<Value, CommandError> {
+        for wanted in volumes {
+            volume::ready(client, &self.namespace, wanted, node).await?;
+        }
+        let (path, name) =
+            (words::kind("pods")?.path(Some(&self.namespace)), containers::names::shown(&pod.0));
+        let made = client.ask(Method::POST, &path, "application/json", pod.to_vec()).await;
         let made = made.map_err(|error| match error.code() {
-            Some(409) => usage(format!(
+            Some(409) => CommandError::Usage(format!(
                 "the name {name:?} is in use: 'skein rm -f {name}' removes what has it, or choose another --name"
             )),
             _ => error.into(),
         })?;
         made.warnings.iter().for_each(|warning| output::warn(warning));
-        self.follow(client, &made.value).await
+        Ok(made.value)
     }
 
     /// Waits until it has begun; then leaves it, or stays until its end.
@@ -202,7 +239,7 @@ impl Run {
         let mut standings = Standings::of(client, made).await?;
         if let Err(error) = standings.begun().await {
             // Why it does not run matters more than a failure of this.
-            let _ = containers::delete(client, made).await;
+            let _ = containers::delete(client, made, true).await;
             let Some(code) = standings.cannot_run().map(|(code, _)| code) else { return Err(error) };
             output::error(&error);
             return Ok(ExitCode::from(code));

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::containers::{NAME, VOLUME};
+use api::Object;
+use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME};
 use api::kinds::KINDS;
 use clap::Subcommand;
 use hyper::Method;
@@ -18,11 +19,6 @@ use crate::client::{Client, ClientError};
 use crate::output;
 
 const TABLE: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
-/// What the annotation of a volume says.
-const NAMED: &str = "named";
-const ANONYMOUS: &str = "anonymous";
-/// Volumes may fill their disk: this is only what a claim has to say.
-const SIZE: &str = "1Gi";
 /// How often it is asked whether a claim has gone, and the pause between.
 const LOOKS: usize = 250;
 const PAUSE: Duration = Duration::from_millis(20);
@@ -110,31 +106,33 @@ async fn make(
     sort: &str,
     labels: &[String],
 ) -> Result<(), CommandError> {
-    let [labels, mut annotations] = super::run::labels(labels);
-    annotations.extend([(VOLUME.into(), sort.into()), (NAME.into(), name.into())]);
-    let name = names::of_object(name).map_err(CommandError::Usage)?;
-    let claim = json!({
-        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"name": name, "labels": labels, "annotations": annotations},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": SIZE}}},
-    });
-    match client
-        .ask(Method::POST, &claims(namespace)?, "application/json", claim.to_string().into_bytes())
-        .await
-    {
+    let mut claim = containers::claim(&names::of_object(name).map_err(CommandError::Usage)?, sort);
+    let [labels, annotations] = super::run::labels(labels);
+    claim.set(&["metadata", "labels"], json!(labels));
+    annotations.iter().for_each(|(key, text)| claim.set_annotation(key, text));
+    claim.set_annotation(NAME, name);
+    match client.ask(Method::POST, &claims(namespace)?, "application/json", claim.to_vec()).await {
         Err(error) if error.code() != Some(409) => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// A volume that a new container mounts.
+pub struct Wanted {
+    pub name: String,
+    pub is_anonymous: bool,
+    /// `KEY=VALUE`; an existing volume keeps its own.
+    pub labels: Vec<String>,
 }
 
 /// Sees to it that a container on this machine can have a volume.
 pub async fn ready(
     client: &Client,
     namespace: &str,
-    name: &str,
+    Wanted { name, is_anonymous, labels }: &Wanted,
     node: Option<&str>,
 ) -> Result<(), CommandError> {
-    make(client, namespace, name, NAMED, &[]).await?;
+    make(client, namespace, name, if *is_anonymous { ANONYMOUS } else { NAMED }, labels).await?;
     match (described_by(client, namespace, name).await?["Node"].as_str(), node) {
         (Some(own), Some(node)) if !own.is_empty() && own != node => Err(CommandError::Usage(format!(
             "volume {name} is on {own}: '--node {own}' runs the container there"
@@ -239,7 +237,22 @@ async fn remove(client: &Client, namespace: &str, name: &str, users: &Users) -> 
         }
         tokio::time::sleep(PAUSE).await;
     }
-    println!("{name}");
+    Ok(())
+}
+
+/// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
+pub async fn remove_anonymous(client: &Client, namespace: &str, pod: &Object) -> Result<(), CommandError> {
+    let names: Vec<&str> = containers::anonymous_claims(pod).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let users = Users::of(client, namespace).await?;
+    for name in names.into_iter().filter(|name| !users.0.contains_key(*name)) {
+        match remove(client, namespace, name, &users).await {
+            Err(CommandError::Client(error)) if error.code() == Some(404) => {}
+            removed => removed?,
+        }
+    }
     Ok(())
 }
 
@@ -258,6 +271,7 @@ pub async fn prune(
     }
     for claim in going {
         remove(client, namespace, names::shown(claim), &users).await?;
+        println!("{}", names::shown(claim));
     }
     if !named.is_empty() {
         eprintln!("Unused volumes with names stay: 'skein volume prune --all' removes them");
@@ -292,7 +306,8 @@ impl Volume {
                 for name in names {
                     match remove(client, &namespace, &name, &users).await {
                         Err(CommandError::Client(error)) if force && error.code() == Some(404) => {}
-                        done => failures.extend(done.err()),
+                        Err(error) => failures.push(error),
+                        Ok(()) => println!("{name}"),
                     }
                 }
                 outcome(failures)?;

@@ -16,7 +16,7 @@ use super::{Runtime, blocking, mounts, volume_files};
 use crate::bundle::BindMount;
 use crate::ids::{ContainerName, PodUid, VolumeName};
 use crate::paths::{ContainerPaths, PodPaths};
-use crate::spec::{ContainerSpec, HostPathKind, Mount, MountSource, VolumeFile};
+use crate::spec::{ContainerSpec, HostPathKind, Mount, MountSource, TmpfsOptions, VolumeFile};
 use images::files;
 use images::{make_dirs_in_root, open_in_root};
 
@@ -66,6 +66,10 @@ pub(super) fn resolve(
     let mut binds = Vec::new();
     for (index, wish) in spec.mounts.iter().enumerate() {
         let mut source = source(pod, container, wish, spec.volume_group)?;
+        if let (Some(options), MountSource::EmptyDir { .. }) = (spec.tmpfs.get(&wish.target), &wish.source) {
+            set_access(&source, options)
+                .map_err(|source| VolumeError::Io { target: wish.target.clone(), source })?;
+        }
         if let Some(sub_path) = wish.sub_path.as_deref().filter(|path| !path.is_empty()) {
             let pin = container.attempt.join("subpaths").join(index.to_string());
             let failed = |error| VolumeError::SubPath {
@@ -185,6 +189,11 @@ fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u
         fs::set_permissions(path, Permissions::from_mode(mode))?;
     }
     Ok(())
+}
+
+fn set_access(path: &Path, options: &TmpfsOptions) -> io::Result<()> {
+    chown(path, options.uid, options.gid)?;
+    options.mode.map_or(Ok(()), |mode| fs::set_permissions(path, Permissions::from_mode(mode)))
 }
 
 fn is_mount_point(path: &Path) -> io::Result<bool> {

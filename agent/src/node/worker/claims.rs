@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::kinds::Kind;
-use api::{Object, keys};
+use api::{Object, containers, keys};
 use control::directory::{self, HAS_DIRECTORY, claim_name};
 use raft_store::View;
 use runtime::state::{ContainerStatus, PodState};
@@ -20,12 +20,15 @@ use tracing::{info, warn};
 use super::spec::volume_group;
 use crate::clock;
 use crate::context::MemberContext;
+use crate::objects::delete::DeleteOptions;
 use crate::objects::events::Report;
 use crate::objects::{Freshness, Target, WriteOptions, decode_object};
 use crate::store::PrefixChanges;
 
 /// Pause after a directory could not be removed.
 const RETRY: Duration = Duration::from_secs(30);
+/// How long a container's start waits for its new claims to be bound before it counts as a failed try.
+const BINDING: Duration = Duration::from_secs(1);
 
 fn volumes() -> &'static Kind {
     Kind::by_name("PersistentVolume").expect("PersistentVolume is a row of the table of kinds")
@@ -37,12 +40,19 @@ fn target(name: &str) -> Target<'_> {
 
 /// The pod with paths of this machine in place of its claims, ready for its containers.
 pub async fn located(cluster: &MemberContext, pod: &Object) -> Result<Object, String> {
+    if containers::is(pod, containers::CONTAINER) {
+        let claims = || pod.list("/spec/volumes").iter().filter_map(|volume| claim_name(pod, volume));
+        let are_bound = |view: &View| claims().all(|claim| found(view, pod.namespace(), &claim).is_ok());
+        let _ = tokio::time::timeout(BINDING, cluster.store.objects().wait_for(are_bound)).await;
+    }
     let here = cluster.runtime.pods().await;
     let (view, mut located) = (cluster.store.view(), pod.clone());
     for (index, volume) in pod.list("/spec/volumes").iter().enumerate() {
         let Some(claim) = claim_name(pod, volume) else { continue };
         let found = found(&view, pod.namespace(), &claim)?;
-        if let Some(other) = surplus(&view, &here) {
+        // No earlier pod has had an anonymous volume.
+        let is_own = containers::anonymous_claims(pod).any(|own| own == claim);
+        if let Some(other) = surplus(&view, &here).filter(|_| !is_own) {
             return Err(format!(
                 "pod {other} was replaced while this machine was away, and may still write to its data: waits for its end"
             ));
@@ -56,6 +66,28 @@ pub async fn located(cluster: &MemberContext, pod: &Object) -> Result<Object, St
         }
     }
     Ok(located)
+}
+
+/// Deletes the anonymous volumes of a container, except those that another pod mounts. Their data goes after the container.
+pub async fn remove_anonymous(cluster: &MemberContext, pod: &Object) {
+    let Some(kind) = Kind::by_name("PersistentVolumeClaim") else { return };
+    let (view, namespace) = (cluster.store.view(), pod.namespace());
+    let prefix = keys::prefix(super::pods(), Some(namespace));
+    for name in containers::anonymous_claims(pod) {
+        let mounts = |other: Object| {
+            let mut claims = other.list("/spec/volumes").iter().filter_map(|one| claim_name(&other, one));
+            other.uid() != pod.uid() && claims.any(|claim| claim == name)
+        };
+        let target = Target { kind, namespace, name };
+        let is_shared =
+            view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).any(mounts);
+        if !is_shared
+            && view.get(target.key().as_bytes()).is_some()
+            && let Err(error) = cluster.objects.delete(target, &DeleteOptions::default()).await
+        {
+            warn!(volume = name, %error, "an anonymous volume was not removed; 'skein volume prune' removes it");
+        }
+    }
 }
 
 /// The volume of a claim.

@@ -9,7 +9,7 @@ use api::quantity::Quantity;
 use api::{Object, containers};
 use images::Digest;
 use runtime::ids::{ContainerName, PodUid};
-use runtime::spec::{ContainerSpec, DnsConfig, PodSpec, Resources, Security};
+use runtime::spec::{ContainerSpec, DnsConfig, PodSpec, Resources, Security, TmpfsOptions};
 use serde_json::Value;
 
 use super::environment::{environment, expanded};
@@ -208,7 +208,27 @@ pub fn container(
     spec.keeps_files = containers::is(pod, containers::CONTAINER);
     spec.awaits_viewer = containers::is(pod, containers::ATTACHED) && attempt == containers::run(pod);
     spec.filled = filled(pod, document);
+    spec.tmpfs = tmpfs(pod, document)?;
     Ok(spec)
+}
+
+/// The options of the container's tmpfs mounts, by their paths.
+fn tmpfs(pod: &Object, container: &Value) -> Result<BTreeMap<String, TmpfsOptions>, SpecError> {
+    let mut all = BTreeMap::<String, TmpfsOptions>::new();
+    let items = containers::said(pod, containers::TMPFS).unwrap_or("").split(',');
+    for (volume, option) in items.filter_map(|item| item.split_once(':')) {
+        let mut mounts = container["volumeMounts"].as_array().into_iter().flatten();
+        let Some(mount) = mounts.find(|mount| mount["name"] == volume) else { continue };
+        let options = all.entry(mount["mountPath"].as_str().unwrap_or("").into()).or_default();
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("mode", mode) if let Ok(mode) = u32::from_str_radix(mode, 8) => options.mode = Some(mode),
+            ("uid", id) if let Ok(id) = id.parse() => options.uid = Some(id),
+            ("gid", id) if let Ok(id) = id.parse() => options.gid = Some(id),
+            ("noexec" | "noatime" | "nodiratime" | "strictatime", "") => options.flags.push(option.into()),
+            _ => return Err(SpecError::Unsupported { what: format!("the tmpfs option {option}") }),
+        }
+    }
+    Ok(all)
 }
 
 /// The paths of the volumes that begin with the image's files.

@@ -147,6 +147,9 @@ fn container(pod: &Object, spec: &Value, policy: &str, idle: &'static str, seen:
         "restartCount": found.map_or(0, |state| state.attempt), "state": {}, "lastState": {},
     });
     if found.is_none() {
+        if let Some(digest) = containers::image(pod).filter(|_| pod.text("/spec/containers/0/name") == name) {
+            status["imageID"] = json!(digest);
+        }
         // Between two attempts, or lost with the machine: what was told stays true.
         for field in ["restartCount", "containerID"] {
             if let Some(value) = told(pod, name).and_then(|told| told.get(field)) {

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use ::images::registry::{Key, PLACES, Registry, RegistryError};
 use ::images::{Digest, Manifest, Saved};
-use api::Object;
 use api::errors::ApiError;
 use api::reference::OWN_REGISTRY;
+use api::{Object, containers};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -27,10 +27,11 @@ use tracing::debug;
 
 use crate::clock;
 use crate::context::MemberContext;
+use crate::node::disks::pinned;
 use crate::node::images::progress::Progress;
 use crate::node::images::pulls::Wish;
 use crate::node::images::{self, ImageError};
-use crate::objects::Freshness;
+use crate::objects::{Freshness, holds};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::path::Query;
 use crate::store::TransactionBuilder;
@@ -309,7 +310,8 @@ impl std::io::Write for Pieces {
     }
 }
 
-/// Removes a name, or with `force` all names of the image whose id is given.
+/// Removes a name, or with `force` all names of the image whose id is given. The last name of a container's image is removed
+/// only with `force`, and the image then stays without a tag.
 async fn remove(cluster: &MemberContext, name: &str, force: bool) -> Reply {
     let view = newest(cluster).await?;
     let meant = images::meant(&view, name).map_err(image_error)?;
@@ -322,13 +324,31 @@ async fn remove(cluster: &MemberContext, name: &str, force: bool) -> Reply {
         return Err(ApiError::BadRequest(why));
     }
     let kind = images::images();
-    let plan = meant.iter().fold(TransactionBuilder::new(), |plan, image| {
+    let mut plan = meant.iter().fold(TransactionBuilder::new(), |plan, image| {
         plan.delete(&api::keys::object(kind, "", image.name()))
     });
-    cluster.store.transact(plan.build(), None).await.map_err(crate::objects::write_error)?;
     let digest = meant[0].text("/spec/digest");
-    let is_gone = images::meant(&view, digest).is_ok_and(|all| all.len() == meant.len());
+    let mut is_gone = images::meant(&view, digest).is_ok_and(|all| all.len() == meant.len());
+    let is_user = |pod: &Object| is_gone && containers::image(pod) == Some(digest);
+    if let Some(user) = holds::containers(&view).into_iter().find(is_user) {
+        let has_tag = names.iter().any(|name| !name.contains('@'));
+        if !force || !has_tag {
+            return Err(in_use(name, &user, has_tag));
+        }
+        let (key, record) = pinned::untagged(&meant[0], &clock::uuid());
+        (plan, is_gone) = (plan.put(&key, record.to_vec()), false);
+    }
+    cluster.store.transact(plan.build(), None).await.map_err(crate::objects::write_error)?;
     Ok(http::json(200, &json!({"removed": name, "untagged": names, "deleted": is_gone.then_some(digest)})))
+}
+
+fn in_use(image: &str, pod: &Object, has_tag: bool) -> ApiError {
+    let name = containers::said(pod, containers::NAME).unwrap_or(pod.name());
+    let flag = if pod.namespace() == "default" { String::new() } else { format!("-n {} ", pod.namespace()) };
+    let or_untag = if has_tag { ", or use --force to remove only the tag" } else { "" };
+    ApiError::BadRequest(format!(
+        "image {image} is in use by container {name}: remove that first with 'skein rm {flag}{name}'{or_untag}"
+    ))
 }
 
 fn image_error(error: ImageError) -> ApiError {

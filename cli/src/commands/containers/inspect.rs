@@ -74,9 +74,14 @@ pub async fn show(
     outcome(failures)
 }
 
-/// The `Config` of a container's image; nothing where that cannot be had.
-pub async fn image_of(client: &Client, spec: &Value) -> Value {
-    match tokio::time::timeout(PATIENCE, images::described_by(client, text(&spec["image"]))).await {
+/// What finds the image of a pod's container: the digest that it is pinned to, else its name.
+pub fn image_key(pod: &Object, spec: &Value) -> String {
+    containers::image(pod).unwrap_or(text(&spec["image"])).into()
+}
+
+/// The `Config` of an image; nothing where that cannot be had.
+pub async fn image_of(client: &Client, key: &str) -> Value {
+    match tokio::time::timeout(PATIENCE, images::described_by(client, key)).await {
         Ok(Ok(mut image)) => image["Config"].take(),
         _ => Value::Null,
     }
@@ -116,7 +121,7 @@ async fn container(client: &Client, pod: Object) -> Value {
     for mount in items(&spec["volumeMounts"]) {
         mounts.push(mounted(client, &pod, mount).await);
     }
-    described(&pod, &image_of(client, spec).await, &mounts)
+    described(&pod, &image_of(client, &image_key(&pod, spec)).await, &mounts)
 }
 
 fn described(pod: &Object, image: &Value, mounts: &[Value]) -> Value {

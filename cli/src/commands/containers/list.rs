@@ -3,13 +3,15 @@
 //! Decides how containers and their states read, and what filters mean.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
+use api::Object;
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::filters::{Filters, has_label, is_named};
-use super::inspect::{command, image_of, labels};
+use super::inspect::{command, image_key, image_of, labels};
 use super::{SHORT, names, ports};
 use crate::client::Client;
 use crate::commands::run::is_lost;
@@ -60,11 +62,12 @@ impl Ps {
             &["name", "id", "status", "exited", "ancestor", "label", "volume", "node"],
         )?;
         let mut known = BTreeMap::new();
-        for spec in pods.iter().filter_map(|pod| pod["spec"]["containers"].as_array()).flatten() {
-            if let Some(image) =
-                spec["image"].as_str().filter(|image| !self.quiet && !known.contains_key(image))
-            {
-                known.insert(image, image_of(client, spec).await);
+        for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {
+            for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
+                if let Entry::Vacant(entry) = known.entry(key) {
+                    let image = image_of(client, entry.key()).await;
+                    entry.insert(image);
+                }
             }
         }
         let rows = pods.iter().flat_map(|pod| {
@@ -126,9 +129,9 @@ fn age(time: Option<&str>, now: Timestamp) -> String {
 }
 
 /// A row for each container of a pod. `known` is what images say of themselves.
-fn rows(pod: &Value, known: &BTreeMap<&str, Value>, now: Timestamp, whole: bool) -> Vec<Value> {
+fn rows(pod: &Value, known: &BTreeMap<String, Value>, now: Timestamp, whole: bool) -> Vec<Value> {
     let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
-    let id = pods::id(pod);
+    let (id, object) = (pods::id(pod), Object(pod.clone()));
     let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     let mounts: Vec<&str> = volumes
@@ -141,7 +144,7 @@ fn rows(pod: &Value, known: &BTreeMap<&str, Value>, now: Timestamp, whole: bool)
         let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
         let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
         let (state, words) = state(pod, &status, now);
-        let image = known.get(spec["image"].as_str().unwrap_or("")).unwrap_or(&Value::Null);
+        let image = known.get(&image_key(&object, spec)).unwrap_or(&Value::Null);
         let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
         let command = if whole || command.chars().count() <= 20 {
             command

@@ -57,7 +57,7 @@ impl Prune {
                 && filters.hold(|_, wanted| has_label(&labels(pod), wanted))
         };
         for (index, pod) in list["items"].as_array().into_iter().flatten().filter(is_over).enumerate() {
-            delete(client, pod).await?;
+            delete(client, pod, false).await?;
             println!("{}{}", if index == 0 { "Deleted Containers:\n" } else { "" }, pods::id(pod));
         }
         Ok(())

@@ -1,12 +1,13 @@
 //! `skein image prune`: images that nobody needs.
 //!
-//! Decides which those are: what pods and the templates of workloads name stays.
+//! Decides which those are: what pods and the templates of workloads name stays, and what containers are pinned to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::kinds::KINDS;
 use api::reference::{OWN_REGISTRY, Reference};
 use api::tables::bytes;
+use api::{Object, containers};
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
@@ -41,7 +42,11 @@ impl Prune {
         let images = list["items"].as_array().map_or(&[][..], Vec::as_slice);
         let mut used = BTreeSet::new();
         for kind in KINDS.iter().filter(|kind| HAVE_PODS.contains(&kind.kind)) {
-            named_in(&client.get(&kind.path(None)).await?, &mut used);
+            let objects = Object(client.get(&kind.path(None)).await?);
+            named_in(&objects.0, &mut used);
+            let pin =
+                |pod: &Value| containers::image(&Object(pod.clone())).map(|digest| format!("@{digest}"));
+            used.extend(objects.list("/items").iter().filter_map(pin));
         }
         let (unused, freed) = unused(images, &used, self.all);
         for image in &unused {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Run;
 use crate::client::Client;
-use crate::commands::{CommandError, images, words};
+use crate::commands::{CommandError, words};
 
 /// Above node ports and those that Linux gives to outgoing connections.
 const FREE: RangeInclusive<u16> = 61_000..=65_535;
@@ -38,13 +38,18 @@ pub async fn chosen(client: &Client, asked: Option<&str>) -> Result<Option<Strin
 }
 
 /// Adds the image's ports where that is asked for, and gives every port one of the machine.
-pub async fn publish(client: &Client, run: &Run, pod: &mut Value) -> Result<(), CommandError> {
+pub async fn publish(
+    client: &Client,
+    run: &Run,
+    exposed: &Value,
+    pod: &mut Value,
+) -> Result<(), CommandError> {
     if pod["spec"]["hostNetwork"] == true {
         return Ok(());
     }
     let Some(ports) = pod["spec"]["containers"][0]["ports"].as_array_mut() else { return Ok(()) };
     if run.publish_all {
-        expose(ports, &images::described_by(client, run.image()).await?["Config"]["ExposedPorts"]);
+        expose(ports, exposed);
     }
     if ports.iter().all(|port| port["hostPort"].is_number()) {
         return Ok(());

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use api::containers::{ATTACHED, CONTAINER, FILLED, HOSTNAME, NAME, REMOVE, RESCHEDULE, RETRIES, USER};
+use api::Object;
+use api::containers::{ATTACHED, CONTAINER, HOSTNAME, NAME, REMOVE, RESCHEDULE, RETRIES, USER};
 use api::names::is_label;
 use serde_json::{Map, Value, json};
 
 use super::Run;
-use super::values::{self, Mount, Port, Source};
+use super::values::{self, Port};
 use crate::commands::containers::names;
 
 /// What is not in the flags.
@@ -26,14 +27,13 @@ pub struct Around<'a> {
     pub is_missing: &'a dyn Fn(&str) -> bool,
 }
 
-/// The pod, and the names of the volumes that it uses.
-pub fn pod(run: &Run, around: &Around<'_>) -> Result<(Value, Vec<String>), String> {
-    let Volumes { volumes, mounts, named, filled } = volumes(run, around)?;
+/// The pod without its volumes.
+pub fn pod(run: &Run, around: &Around<'_>) -> Result<Object, String> {
     let name = names::of_object(around.name)?;
     let command: Vec<String> = run.command().iter().map(|word| literal(word)).collect();
     let mut container = json!({
         "name": name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).replace('.', "-"),
-        "image": run.image(), "env": environment(run, around)?, "volumeMounts": mounts,
+        "image": run.image(), "env": environment(run, around)?,
         "ports": ports(run)?, "resources": resources(run)?, "securityContext": security(run)?,
         "imagePullPolicy": pull_policy(run)?,
     });
@@ -66,11 +66,10 @@ pub fn pod(run: &Run, around: &Around<'_>) -> Result<(Value, Vec<String>), Strin
         (NAME, (name != around.name).then(|| around.name.into())),
         (HOSTNAME, run.hostname.as_deref().filter(|name| !is_label(name)).map(values::hostname).transpose()?),
         (RETRIES, retries.map(|count| count.to_string())),
-        (FILLED, (!filled.is_empty()).then(|| filled.join(","))),
     ];
     annotations.extend(texts.into_iter().filter_map(|(name, text)| Some((name, text?))));
     let mut spec = json!({
-        "containers": [container], "volumes": volumes, "restartPolicy": policy,
+        "containers": [container], "restartPolicy": policy,
         "terminationGracePeriodSeconds": run.stop_timeout, "automountServiceAccountToken": false,
         "enableServiceLinks": false,
     });
@@ -92,7 +91,7 @@ pub fn pod(run: &Run, around: &Around<'_>) -> Result<(Value, Vec<String>), Strin
     let mut all = json!(annotations);
     others.into_iter().for_each(|(name, text)| all[name] = json!(text));
     let metadata = json!({"name": name, "labels": labels, "annotations": all});
-    Ok((json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}), named))
+    Ok(Object(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})))
 }
 
 /// A pod makes `$` of `$$`, and a variable of `$(NAME)`: here text is text.
@@ -214,62 +213,4 @@ fn ports(run: &Run) -> Result<Value, String> {
         }
     }
     Ok(json!(all))
-}
-
-#[derive(Default)]
-struct Volumes {
-    volumes: Vec<Value>,
-    mounts: Vec<Value>,
-    /// As people call them.
-    named: Vec<String>,
-    /// Those that begin with the image's files, as the pod calls them.
-    filled: Vec<String>,
-}
-
-fn volumes(run: &Run, around: &Around<'_>) -> Result<Volumes, String> {
-    let directory = around.directory;
-    let mut all: Vec<Mount> = Vec::new();
-    for text in &run.volume {
-        all.push(values::volume(text, directory)?);
-    }
-    for text in &run.mount {
-        all.push(values::mount(text, directory)?);
-    }
-    for text in &run.tmpfs {
-        all.push(values::tmpfs(text)?);
-    }
-    let mut made = Volumes::default();
-    for (number, Mount { source, target, read_only, no_copy }) in all.into_iter().enumerate() {
-        let name = format!("v{number}");
-        if !no_copy && matches!(source, Source::Named(_) | Source::Anonymous) {
-            made.filled.push(name.clone());
-        }
-        let mut volume = match source {
-            Source::Host { path, must_exist: true } if (around.is_missing)(&path) => {
-                return Err(format!(
-                    "--mount: {path} does not exist; make it, or write -v, which makes a directory"
-                ));
-            }
-            Source::Host { path, .. } => json!({"hostPath": {"path": path}}),
-            Source::Named(name) if run.reschedule => {
-                return Err(format!(
-                    "volume {name} stays on one machine, so its container cannot move: leave --reschedule out"
-                ));
-            }
-            Source::Named(name) => {
-                let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
-                made.named.push(name);
-                volume
-            }
-            Source::Anonymous => json!({"emptyDir": {}}),
-            Source::Memory { size } => match size {
-                Some(size) => json!({"emptyDir": {"medium": "Memory", "sizeLimit": size.to_string()}}),
-                None => json!({"emptyDir": {"medium": "Memory"}}),
-            },
-        };
-        volume["name"] = json!(name);
-        made.volumes.push(volume);
-        made.mounts.push(json!({"name": name, "mountPath": target, "readOnly": read_only}));
-    }
-    Ok(made)
 }

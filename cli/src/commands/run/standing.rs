@@ -142,7 +142,7 @@ impl<'a> Standings<'a> {
             // The next command finds it ended, unless only its reader has.
             self.is_first = true;
             let _ = tokio::time::timeout(TELLING, self.stopped()).await;
-        } else if let Err(error) = containers::delete(self.client, &self.pod.0).await {
+        } else if let Err(error) = containers::delete(self.client, &self.pod.0, true).await {
             output::warn(&format!("the container is not removed: {error}"));
         }
         Ok(code)

@@ -26,7 +26,26 @@ fn made(line: &str) -> Result<(Value, Vec<String>), String> {
         directory: "/home",
         is_missing: &|path| path == "/none",
     };
-    pod::pod(&parsed(line), &around)
+    let run = parsed(line);
+    let (mut pod, mut mounts) = (pod::pod(&run, &around)?, Mounts::of_flags(&run, &around)?);
+    if run.image() == "postgres" {
+        mounts.add_declared(&json!({"/": {}, "/data/": {}, "/lib/db": {}, "/lib/db/": {}, "run": {}}));
+    }
+    let wanted = mounts.apply(&mut pod, || "generated".into())?;
+    Ok((pod.0, wanted.into_iter().map(|volume| volume.name).collect()))
+}
+
+#[test]
+fn an_images_volumes_are_anonymous_unless_a_flag_mounts_their_path() {
+    let (pod, volumes) = made("-v own:/data -v /cache --tmpfs /run:mode=700,noexec postgres").unwrap();
+    assert_eq!(volumes, ["own", "generated", "generated"]);
+    let pod = Object(pod);
+    let mounts = pod.list("/spec/containers/0/volumeMounts").iter();
+    let paths: Vec<&Value> = mounts.map(|mount| &mount["mountPath"]).collect();
+    assert_eq!(paths, ["/data", "/cache", "/run", "/lib/db"]);
+    assert_eq!(containers::anonymous_claims(&pod).count(), 2);
+    assert_eq!(pod.annotation(containers::FILLED), Some("v0,anonymous-1,anonymous-3"));
+    assert_eq!(pod.annotation(containers::TMPFS), Some("v2:mode=700,v2:noexec"));
 }
 
 #[test]
@@ -91,6 +110,7 @@ fn a_wrong_flag_says_what_is_right() {
         ("-v my/data:/a nginx", "a path begins with"),
         ("--restart always:3 nginx", "on-failure:3"),
         ("--mount type=bind,src=/none,dst=/a nginx", "does not exist"),
+        ("-v /a --tmpfs /a/ nginx", "duplicate mount point /a"),
         ("--reschedule -v data:/a nginx", "cannot move"),
     ] {
         let said = made(line).unwrap_err();

@@ -1,9 +1,8 @@
-//! The values of docker's flags: ports, volumes, sizes, restart policies.
+//! The values of docker's flags: ports, sizes, restart policies.
 //!
 //! Decides how each is written, and says what is right where one is wrong.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -15,23 +14,6 @@ pub struct Port {
     pub host: Option<u16>,
     pub container: u16,
     pub protocol: &'static str,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
-    Host { path: String, must_exist: bool },
-    Named(String),
-    Anonymous,
-    Memory { size: Option<u64> },
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mount {
-    pub source: Source,
-    pub target: String,
-    pub read_only: bool,
-    /// An empty volume stays so, whatever the image has there.
-    pub no_copy: bool,
 }
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range.
@@ -77,120 +59,11 @@ pub fn ports(text: &str) -> Result<Vec<Port>, String> {
     Ok(pairs.map(port).collect())
 }
 
-/// `SOURCE:TARGET[:OPTIONS]` or `TARGET`; a source with a `/` or a `.` before it is a path.
-pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    let (source, target, options) = match parts.as_slice() {
-        [target] => (None, *target, ""),
-        [source, target] => (Some(*source), *target, ""),
-        [source, target, options] => (Some(*source), *target, *options),
-        _ => return Err(format!("-v {text:?} is not a volume: write SOURCE:TARGET or SOURCE:TARGET:ro")),
-    };
-    let source = match source {
-        None => Source::Anonymous,
-        Some(path) if path.starts_with(['/', '.', '~']) => {
-            Source::Host { path: absolute(path, directory), must_exist: false }
-        }
-        Some(name) => Source::Named(volume_name(name)?),
-    };
-    let known = [
-        "ro",
-        "rw",
-        "z",
-        "Z",
-        "cached",
-        "delegated",
-        "consistent",
-        "nocopy",
-        "rslave",
-        "rshared",
-        "rprivate",
-    ];
-    let options: Vec<&str> = options.split(',').filter(|option| !option.is_empty()).collect();
-    if let Some(unknown) = options.iter().find(|option| !known.contains(option)) {
-        return Err(format!("-v {text:?}: the option {unknown:?} is not known; ro and rw are"));
-    }
-    Ok(Mount {
-        source,
-        target: target_path(target)?,
-        read_only: options.contains(&"ro"),
-        no_copy: options.contains(&"nocopy"),
-    })
-}
-
-/// `type=bind,source=/a,target=/b,readonly`
-pub fn mount(text: &str, directory: &str) -> Result<Mount, String> {
-    let mut fields = BTreeMap::new();
-    for field in text.split(',').filter(|field| !field.is_empty()) {
-        let (name, value) = field.split_once('=').unwrap_or((field, "true"));
-        fields.insert(name.trim(), value.trim());
-    }
-    let first = |names: &[&str]| names.iter().find_map(|name| fields.get(name)).copied();
-    let target = first(&["target", "destination", "dst"]);
-    let target = target.ok_or_else(|| format!("--mount {text:?} needs a target=/PATH"))?;
-    let source = first(&["source", "src"]);
-    let source = match (first(&["type"]).unwrap_or("volume"), source) {
-        ("bind", Some(path)) => Source::Host { path: absolute(path, directory), must_exist: true },
-        ("bind", None) => return Err(format!("--mount {text:?} needs a source=/PATH")),
-        ("volume", Some(name)) => Source::Named(volume_name(name)?),
-        ("volume", None) => Source::Anonymous,
-        ("tmpfs", _) => Source::Memory { size: first(&["tmpfs-size"]).map(bytes).transpose()? },
-        (other, _) => {
-            return Err(format!("--mount {text:?}: {other:?} is not known; bind, volume and tmpfs are"));
-        }
-    };
-    let is = |names: &[&str]| first(names).is_some_and(|value| matches!(value, "true" | "1"));
-    Ok(Mount {
-        source,
-        target: target_path(target)?,
-        read_only: is(&["readonly", "ro"]),
-        no_copy: is(&["volume-nocopy"]),
-    })
-}
-
-/// `/PATH[:OPTIONS]`
-pub fn tmpfs(text: &str) -> Result<Mount, String> {
-    let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    let size = options.split(',').find_map(|option| option.strip_prefix("size="));
-    let source = Source::Memory { size: size.map(bytes).transpose()? };
-    Ok(Mount {
-        source,
-        target: target_path(target)?,
-        read_only: options.split(',').any(|option| option == "ro"),
-        no_copy: true,
-    })
-}
-
-fn target_path(path: &str) -> Result<String, String> {
-    match path.starts_with('/') && path != "/" {
-        true => Ok(path.into()),
-        false => {
-            Err(format!("{path:?} cannot be a volume's place in the container: it must be a path below /"))
-        }
-    }
-}
-
-fn volume_name(name: &str) -> Result<String, String> {
-    names::of_object(name).map(|_| name.into()).map_err(|why| format!("{why}; a path begins with / or ./"))
-}
-
 pub fn hostname(name: &str) -> Result<String, String> {
     match names::of_object(name) {
         Ok(_) if name.len() < 64 => Ok(name.into()),
         _ => Err(format!("--hostname {name:?}: write at most 63 letters, digits, '_', '.' and '-'")),
     }
-}
-
-fn absolute(path: &str, directory: &str) -> String {
-    let mut found = PathBuf::from(directory);
-    for part in Path::new(path).components() {
-        match part {
-            Component::ParentDir => drop(found.pop()),
-            Component::CurDir => {}
-            part => found.push(part),
-        }
-    }
-    found.to_string_lossy().into_owned()
 }
 
 /// `512m`, `1.5g`, `1000` (bytes).
@@ -274,33 +147,6 @@ mod tests {
         for bad in ["", "a:80", "80:a", "0:80", "70000:80", "1-3:1-2", "80/sctp", "host:80:80", "8080:80:"] {
             assert!(ports(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn a_volumes_source_is_a_path_or_a_name() {
-        let host = |path: &str| Source::Host { path: path.into(), must_exist: false };
-        for (text, source, target, read_only) in [
-            ("/a:/b", host("/a"), "/b", false),
-            ("./a:/b:ro", host("/home/a"), "/b", true),
-            ("../a:/b", host("/a"), "/b", false),
-            ("data:/b:rw", Source::Named("data".into()), "/b", false),
-            ("/b", Source::Anonymous, "/b", false),
-        ] {
-            assert_eq!(
-                volume(text, "/home"),
-                Ok(Mount { source, target: target.into(), read_only, no_copy: false }),
-                "{text}"
-            );
-        }
-        for bad in ["data:b", "My Data:/b", "a:/b:x", "a:/b:ro:c", "data:/", ""] {
-            assert!(volume(bad, "/home").is_err(), "{bad}");
-        }
-        let bind = mount("type=bind,source=/a,target=/b,readonly", "/home").unwrap();
-        assert_eq!(
-            (bind.source, bind.read_only),
-            (Source::Host { path: "/a".into(), must_exist: true }, true)
-        );
-        assert!(mount("type=npipe,target=/b", "/home").is_err() && mount("source=/a", "/home").is_err());
     }
 
     #[test]

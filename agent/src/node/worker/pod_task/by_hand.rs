@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::{ActError, PodTask, failed};
 use crate::clock;
-use crate::node::worker::{plan, pods};
+use crate::node::worker::{claims, plan, pods};
 use crate::objects::Target;
 use crate::objects::delete::DeleteOptions;
 
@@ -75,6 +75,8 @@ impl PodTask {
 
     /// Removes a pod that somebody wanted only until its end.
     pub(super) async fn remove_object(&self, pod: &Object) {
+        // Volumes first: the pod records that they are still to be removed.
+        claims::remove_anonymous(&self.cluster, pod).await;
         let target = Target { kind: pods(), namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
         if let Err(error) = self.cluster.objects.delete(target, &options).await {

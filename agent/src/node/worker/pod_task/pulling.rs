@@ -1,12 +1,12 @@
 //! Which image a container starts from.
 //!
-//! Decides by its pull policy whether a registry is asked, and when one that failed is asked again. It must not know how images come.
+//! Decides that a container of `skein run` keeps its image; for other pods, by the pull policy, whether a registry is asked, and when one that failed is asked again. It must not know how images come.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::kinds::Kind;
-use api::{Object, keys};
+use api::{Object, containers, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use images::Digest;
@@ -16,11 +16,12 @@ use tokio::task::{JoinError, JoinHandle};
 
 use super::{ActError, PodTask};
 use crate::clock;
+use crate::node::disks::pinned::digest_reference;
 use crate::node::images::pulls::Wish;
 use crate::node::images::{ImageError, find, is_homemade, named};
 use crate::node::worker::{pods, status};
-use crate::objects::decode_object;
 use crate::objects::events::Report;
+use crate::objects::{decode_object, holds};
 
 /// The reasons that Kubernetes users know: of the first try, and of all others.
 pub(super) const REASONS: [&str; 2] = ["ErrImagePull", "ImagePullBackOff"];
@@ -83,7 +84,11 @@ impl PodTask {
         let reference = container["image"].as_str().unwrap_or("");
         let policy = container["imagePullPolicy"].as_str().unwrap_or("IfNotPresent");
         let again = self.waiting.get(name).is_some_and(|waiting| REASONS.contains(&waiting.reason));
-        self.choose(pod, name, reference, policy).await.map_err(|error| {
+        let chosen = match self.pin(pod, name, reference).await {
+            Some(digest) => self.pinned(pod, digest, reference, policy).await,
+            None => self.choose(pod, name, reference, policy).await,
+        };
+        chosen.map_err(|error| {
             let (reason, message) = match error {
                 ImageError::Coming { .. } => return ActError::Coming,
                 ImageError::Never { .. } => ("ErrImageNeverPull", error.to_string()),
@@ -92,6 +97,32 @@ impl PodTask {
             };
             ActError::Container { name: name.into(), reason, message }
         })
+    }
+
+    /// The image that a container of `skein run` is pinned to. The runtime's record is newer than the pod's status.
+    async fn pin(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+        if !containers::is(pod, containers::CONTAINER) || pod.text("/spec/containers/0/name") != name {
+            return None;
+        }
+        self.last_image(pod, name, reference).await.or_else(|| containers::image(pod)?.parse().ok())
+    }
+
+    /// Gets exactly this image: from the cluster, from this node's disk, or else from its registry.
+    async fn pinned(
+        &mut self,
+        pod: &Object,
+        digest: Digest,
+        reference: &str,
+        policy: &str,
+    ) -> Result<Digest, ImageError> {
+        let by_digest = digest_reference(reference, &digest.to_string());
+        let image = match holds::record(&self.cluster.store.view(), &digest.to_string()) {
+            Some(image) => image,
+            None if self.is_local(digest).await => return Ok(digest),
+            None if policy == "Never" => return Err(ImageError::Never { reference: by_digest }),
+            None => self.pull(pod, &by_digest, None).await?,
+        };
+        self.cluster.images.ensure(&self.cluster, &image).await
     }
 
     async fn choose(
@@ -234,12 +265,20 @@ impl PodTask {
 
     /// The image of the container's last attempt, if it had this name and this machine still has it.
     async fn has_run_from(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+        let image = self.last_image(pod, name, reference).await?;
+        self.is_local(image).await.then_some(image)
+    }
+
+    /// The image of the container's last attempt, if it had this name.
+    async fn last_image(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
         let state = self.cluster.runtime.pod(&self.uid).await?;
         let last = state.containers.iter().find(|state| state.name.as_str() == name)?;
-        let image = status::image(pod, last).is_none_or(|image| image == reference).then_some(last.image)?;
+        status::image(pod, last).is_none_or(|image| image == reference).then_some(last.image)
+    }
+
+    async fn is_local(&self, image: Digest) -> bool {
         let store = self.cluster.images.store.clone();
-        let is_here = clock::blocking(move || store.unpacked(&image).is_ok()).await;
-        is_here.unwrap_or(false).then_some(image)
+        clock::blocking(move || store.unpacked(&image).is_ok()).await.unwrap_or(false)
     }
 }
 

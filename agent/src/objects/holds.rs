@@ -1,0 +1,57 @@
+//! Holds: a copy of the record of every image that a container is pinned to, stored under the image's digest.
+//!
+//! Decides that a hold is written in the transaction that creates the container, so no later write of an image's name can
+//! lose the image. What becomes of a hold afterwards is decided in `node/disks/pinned.rs`.
+
+use api::kinds::KINDS;
+use api::{Object, containers, keys};
+use raft_store::View;
+
+use crate::store::TransactionBuilder;
+
+/// The prefix of holds; the manifest digest follows.
+pub const PREFIX: &str = "image-holds/";
+
+pub fn key(digest: &str) -> String {
+    format!("{PREFIX}{digest}")
+}
+
+/// The image records that are held.
+pub fn all(view: &View) -> impl Iterator<Item = Object> {
+    view.prefix(PREFIX.as_bytes(), None).filter_map(|entry| Object::from_slice(entry.value()).ok())
+}
+
+/// The objects of a kind whose stored form contains `text`. The others are not decoded.
+fn mentioning(view: &View, kind: &str, text: &str) -> Vec<Object> {
+    let prefixes = KINDS.iter().filter(|row| row.kind == kind).map(|row| keys::prefix(row, None));
+    let mut found = Vec::new();
+    for prefix in prefixes {
+        let entries = view.prefix(prefix.as_bytes(), None);
+        let entries =
+            entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|all| all.contains(text)));
+        found.extend(entries.filter_map(|entry| Object::from_slice(entry.value()).ok()));
+    }
+    found
+}
+
+/// The pods of all namespaces that are containers.
+pub fn containers(view: &View) -> Vec<Object> {
+    let mut pods = mentioning(view, "Pod", containers::CONTAINER);
+    pods.retain(|pod| containers::is(pod, containers::CONTAINER));
+    pods
+}
+
+/// The record of the image with this manifest digest, under any name; its hold if no name is left.
+pub fn record(view: &View, digest: &str) -> Option<Object> {
+    let named =
+        mentioning(view, "Image", digest).into_iter().find(|image| image.text("/spec/digest") == digest);
+    named.or_else(|| Object::from_slice(view.get(key(digest).as_bytes())?.value()).ok())
+}
+
+/// Holds the image of a new container. An existing hold is written again, which makes a concurrent release fail.
+pub fn take(pod: &Object, view: &View) -> TransactionBuilder {
+    match containers::image(pod).and_then(|digest| record(view, digest)) {
+        Some(image) => TransactionBuilder::new().put(&key(image.text("/spec/digest")), image.to_vec()),
+        None => TransactionBuilder::new(),
+    }
+}

@@ -1,0 +1,330 @@
+//! The values of `-v`, `--mount` and `--tmpfs`.
+//!
+//! Decides what each option means. An option that cannot be honoured is refused by name, or has a warning.
+
+use std::path::{Component, Path, PathBuf};
+
+use super::values::bytes;
+use crate::commands::containers::names;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    Host { path: String, must_exist: bool },
+    Named(String),
+    Anonymous,
+    Memory,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mount {
+    pub source: Source,
+    pub target: String,
+    pub read_only: bool,
+    /// An empty volume is not seeded from the image.
+    pub no_copy: bool,
+    /// The part of a volume that is mounted.
+    pub sub_path: Option<String>,
+    /// `KEY=VALUE`, for a volume that is created.
+    pub labels: Vec<String>,
+    /// The size of a tmpfs in bytes.
+    pub size: Option<u64>,
+    /// The other options of a tmpfs, as in [`api::containers::TMPFS`].
+    pub tmpfs: Vec<String>,
+    pub warning: Option<String>,
+}
+
+impl Mount {
+    pub fn new(source: Source, target: &str) -> Result<Mount, String> {
+        let clean = absolute(target, "/");
+        if !target.starts_with('/') || clean == "/" {
+            return Err(format!("invalid mount target {target:?}: it must be an absolute path below /"));
+        }
+        Ok(Mount {
+            source,
+            target: clean,
+            read_only: false,
+            no_copy: false,
+            sub_path: None,
+            labels: Vec::new(),
+            size: None,
+            tmpfs: Vec::new(),
+            warning: None,
+        })
+    }
+
+    /// The runtime makes every mount `rslave`.
+    fn propagate(&mut self, mode: &str) {
+        self.warning = (!mode.ends_with("slave")).then(|| {
+            format!(
+                "{}: propagation {mode} is not supported, rslave is used: the node's later mounts appear in the container, and the container's do not reach the node",
+                self.target
+            )
+        });
+    }
+
+    /// Applies one option of `--mount`, other than type, source and target.
+    fn set(&mut self, kind: &str, key: &str, value: Option<&str>) -> Result<(), String> {
+        if let Some((own @ ("bind" | "volume" | "tmpfs"), _)) = key.split_once('-')
+            && own != kind
+        {
+            return Err(format!("{key} needs type={own}"));
+        }
+        let text = || value.filter(|text| !text.is_empty()).ok_or_else(|| format!("{key} needs a value"));
+        let invalid = |valid: &str| format!("{key}={} is not supported: use {valid}", value.unwrap_or(""));
+        let switch = || match value {
+            None | Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(true),
+            Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
+            _ => Err(invalid("true or false")),
+        };
+        let one_of = |valid: &[&str]| match text()? {
+            text if valid.contains(&text) => Ok(text),
+            _ => Err(invalid(&valid.join(" or "))),
+        };
+        match key {
+            "readonly" | "ro" => self.read_only = switch()?,
+            // A hint for Docker Desktop; on Linux every mount is consistent.
+            "consistency" => _ = one_of(&["default", "consistent", "cached", "delegated"])?,
+            "bind-propagation" => self.propagate(one_of(&["rslave", "slave", "rprivate", "private"])?),
+            "bind-recursive" => _ = one_of(&["enabled"])?,
+            "bind-nonrecursive" if !switch()? => {}
+            "bind-nonrecursive" => {
+                return Err(format!("{key} is not supported: submounts are always included"));
+            }
+            "bind-create-src" => {
+                if let Source::Host { must_exist, .. } = &mut self.source {
+                    *must_exist = !switch()?;
+                }
+            }
+            "volume-nocopy" => self.no_copy = switch()?,
+            "volume-driver" => _ = one_of(&["local"])?,
+            "volume-label" => self.labels.push(text()?.into()),
+            "volume-subpath" if self.source == Source::Anonymous => {
+                return Err(format!("{key} needs a named volume: add source=NAME"));
+            }
+            "volume-subpath" => {
+                let parts = Path::new(text()?).components().filter(|part| *part != Component::CurDir);
+                if parts.clone().any(|part| !matches!(part, Component::Normal(_))) {
+                    return Err(invalid("a relative path without '..'"));
+                }
+                self.sub_path = Some(parts.collect::<PathBuf>().to_string_lossy().into_owned());
+            }
+            "volume-opt" => {
+                return Err(format!(
+                    "{key} is not supported: mount the device or share on the node, and use type=bind,source=DIRECTORY"
+                ));
+            }
+            "tmpfs-size" => self.size = size(text()?)?,
+            "tmpfs-mode" => {
+                self.tmpfs.push(mode(text()?).ok_or_else(|| invalid("an octal mode such as 1770"))?)
+            }
+            _ => {
+                return Err(format!(
+                    "unknown option {key:?}: use type, source, target, readonly, bind-propagation, bind-create-src, volume-subpath, volume-nocopy, volume-label, tmpfs-size or tmpfs-mode"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `SOURCE:TARGET[:OPTIONS]` or `TARGET`; a source that begins with `/` or `.` is a path.
+pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    let (source, target, options) = match parts.as_slice() {
+        [target] => (None, *target, ""),
+        [source, target] => (Some(*source), *target, ""),
+        [source, target, options] => (Some(*source), *target, *options),
+        _ => return Err(format!("-v {text:?} is not a volume: write SOURCE:TARGET or SOURCE:TARGET:ro")),
+    };
+    let source = match source {
+        None => Source::Anonymous,
+        Some(path) if path.starts_with(['/', '.', '~']) => {
+            Source::Host { path: absolute(path, directory), must_exist: false }
+        }
+        Some(name) => Source::Named(volume_name(name)?),
+    };
+    let mut mount = Mount::new(source, target)?;
+    for option in options.split(',') {
+        match option {
+            "ro" => mount.read_only = true,
+            "nocopy" => mount.no_copy = true,
+            "rslave" | "slave" | "rprivate" | "private" | "rshared" => mount.propagate(option),
+            // Containers have no SELinux label, and every mount is consistent.
+            "" | "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
+            _ => return Err(format!("-v {text:?}: unknown option {option:?}: use ro, rw, nocopy or rslave")),
+        }
+    }
+    Ok(mount)
+}
+
+/// `type=bind,source=/a,target=/b,readonly`
+pub fn mount(text: &str, directory: &str) -> Result<Mount, String> {
+    of_fields(text, directory).map_err(|why| format!("--mount {text:?}: {why}"))
+}
+
+fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
+    let (mut kind, mut source, mut target, mut options) = ("volume".to_string(), None, None, Vec::new());
+    let fields = fields(text)?;
+    for field in fields.iter().map(|field| field.trim()).filter(|field| !field.is_empty()) {
+        let (key, value) =
+            field.split_once('=').map_or((field, None), |(key, value)| (key, Some(value.trim())));
+        match (key.trim().to_lowercase().as_str(), value) {
+            ("type", Some(value)) => kind = value.to_lowercase(),
+            ("source" | "src", Some(value)) => source = Some(value),
+            ("target" | "destination" | "dst", Some(value)) => target = Some(value),
+            (key @ ("type" | "source" | "src" | "target" | "destination" | "dst"), None) => {
+                return Err(format!("{key} needs a value"));
+            }
+            (key, _) => options.push((key.to_string(), value)),
+        }
+    }
+    let source = match (kind.as_str(), source.filter(|source| !source.is_empty())) {
+        ("bind", Some(path)) => Source::Host { path: absolute(path, directory), must_exist: true },
+        ("bind", None) => return Err("type=bind needs source=/PATH".into()),
+        ("volume", Some(name)) => Source::Named(volume_name(name)?),
+        ("volume", None) => Source::Anonymous,
+        ("tmpfs", None) => Source::Memory,
+        ("tmpfs", Some(_)) => return Err("type=tmpfs takes no source".into()),
+        _ => return Err(format!("type={kind} is not supported: use bind, volume or tmpfs")),
+    };
+    let mut mount = Mount::new(source, target.ok_or("target=/PATH is missing")?)?;
+    options.iter().try_for_each(|(key, value)| mount.set(&kind, key, *value))?;
+    Ok(mount)
+}
+
+/// Splits at commas, except between double quotes.
+fn fields(text: &str) -> Result<Vec<String>, String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    for letter in text.chars() {
+        match letter {
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            _ => field.push(letter),
+        }
+    }
+    fields.push(field);
+    if is_quoted { Err("a quote is not closed".into()) } else { Ok(fields) }
+}
+
+/// `/PATH[:OPTIONS]`
+pub fn tmpfs(text: &str) -> Result<Mount, String> {
+    let (target, options) = text.split_once(':').unwrap_or((text, ""));
+    let mut mount = Mount::new(Source::Memory, target)?;
+    for option in options.split(',') {
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("ro", "") => mount.read_only = true,
+            ("size", value) => mount.size = size(value)?,
+            ("mode", value) if let Some(mode) = mode(value) => mount.tmpfs.push(mode),
+            ("uid" | "gid", value) if value.parse::<u32>().is_ok() => mount.tmpfs.push(option.into()),
+            ("noexec" | "noatime" | "nodiratime" | "strictatime", "") => mount.tmpfs.push(option.into()),
+            ("" | "rw" | "exec" | "nosuid" | "nodev" | "relatime" | "defaults", "") => {}
+            ("suid" | "dev", "") => {
+                mount.warning = Some(format!("{target}: {option} is not supported, no{option} is used"));
+            }
+            _ => {
+                return Err(format!(
+                    "--tmpfs {text:?}: invalid option {option:?}: use ro, noexec, size=64m, mode=1770, uid=NUMBER or gid=NUMBER"
+                ));
+            }
+        }
+    }
+    Ok(mount)
+}
+
+/// Zero is the kernel's default size.
+fn size(text: &str) -> Result<Option<u64>, String> {
+    (text != "0").then(|| bytes(text)).transpose()
+}
+
+fn mode(text: &str) -> Option<String> {
+    u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777).map(|mode| format!("mode={mode:o}"))
+}
+
+fn volume_name(name: &str) -> Result<String, String> {
+    names::of_object(name).map(|_| name.into()).map_err(|why| format!("{why}; a path begins with / or ./"))
+}
+
+fn absolute(path: &str, directory: &str) -> String {
+    let mut found = PathBuf::from(directory);
+    for part in Path::new(path).components() {
+        match part {
+            Component::ParentDir => drop(found.pop()),
+            Component::CurDir => {}
+            part => found.push(part),
+        }
+    }
+    found.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volumes_source_is_a_path_or_a_name() {
+        let host = |path: &str| Source::Host { path: path.into(), must_exist: false };
+        for (text, source, read_only) in [
+            ("/a:/b", host("/a"), false),
+            ("./a:/b/:ro", host("/home/a"), true),
+            ("../a:/b:rslave", host("/a"), false),
+            ("data:/b:rw", Source::Named("data".into()), false),
+            ("/b", Source::Anonymous, false),
+        ] {
+            assert_eq!(
+                volume(text, "/home"),
+                Ok(Mount { read_only, ..Mount::new(source, "/b").unwrap() }),
+                "{text}"
+            );
+        }
+        for bad in ["data:b", "My Data:/b", "a:/b:x", "a:/b:ro:c", "data:/", "data:/a/..", ""] {
+            assert!(volume(bad, "/home").is_err(), "{bad}");
+        }
+        assert!(volume("/a:/b:rshared", "/").unwrap().warning.unwrap().contains("rshared is not supported"));
+    }
+
+    #[test]
+    fn mount_options_are_honoured() {
+        let parsed = |text: &str| mount(&format!("dst=/b,{text}"), "/home").unwrap();
+        for text in ["ro", "readonly", "ReadOnly=True", "ro=1", "readonly=t", "ro=0,readonly"] {
+            assert!(parsed(text).read_only, "{text}");
+        }
+        assert!(["ro=0", "readonly=False", "src=a"].iter().all(|text| !parsed(text).read_only));
+        let part = parsed("src=s,volume-subpath=./a/b/,volume-nocopy,volume-label=k=v,volume-driver=local");
+        assert_eq!((part.sub_path.as_deref(), part.no_copy), (Some("a/b"), true));
+        assert_eq!(part.labels, ["k=v"]);
+        let bind = |must_exist| Source::Host { path: "/a,b".into(), must_exist };
+        assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-propagation=rslave"#).source, bind(true));
+        assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-create-src"#).source, bind(false));
+        let memory = parsed("type=tmpfs,tmpfs-size=1m,tmpfs-mode=0700");
+        assert_eq!((memory.size, &memory.tmpfs), (Some(1 << 20), &vec!["mode=700".to_string()]));
+        assert_eq!(tmpfs("/b:size=1m,mode=700,nosuid"), Ok(memory));
+    }
+
+    #[test]
+    fn other_mount_options_are_refused_by_name() {
+        for (text, words) in [
+            ("readonyl", r#"unknown option "readonyl""#),
+            ("readonly=yes", "readonly=yes is not supported: use true or false"),
+            ("src=n,volume-opt=type=nfs", "volume-opt is not supported"),
+            ("src=n,volume-driver=nfs", "volume-driver=nfs is not supported"),
+            ("src=n,volume-subpath=../a", "without '..'"),
+            ("src=n,volume-subpath", "volume-subpath needs a value"),
+            ("volume-subpath=a", "needs a named volume"),
+            ("src=n,tmpfs-size=1m", "tmpfs-size needs type=tmpfs"),
+            ("type=bind,src=/a,volume-nocopy", "volume-nocopy needs type=volume"),
+            ("type=bind,src=/a,bind-propagation=rshared", "bind-propagation=rshared is not supported"),
+            ("type=bind,src=/a,bind-recursive=disabled", "bind-recursive=disabled is not supported"),
+            ("type=bind", "needs source"),
+            ("type=tmpfs,src=a", "takes no source"),
+            ("type=tmpfs,tmpfs-mode=999", "octal"),
+            ("type=image,src=a", "type=image is not supported"),
+            ("src", "src needs a value"),
+            ("\"src=a", "not closed"),
+        ] {
+            let error = mount(&format!("dst=/b,{text}"), "/").unwrap_err();
+            assert!(error.contains(words), "{text}: {error}");
+        }
+        assert!(mount("source=a", "/").unwrap_err().contains("target=/PATH"));
+        assert!(tmpfs("/b:uid=x").unwrap_err().contains(r#""uid=x""#));
+    }
+}

@@ -1,0 +1,117 @@
+//! The volumes of a container's pod: those of its flags, and those that its image declares.
+//!
+//! Decides which claims the pod needs, and that a flag takes precedence over a VOLUME at the same path. Pure.
+
+use std::path::Path;
+
+use api::Object;
+use api::containers::{ANONYMOUS_PREFIX, FILLED, TMPFS};
+use serde_json::{Value, json};
+
+use super::Run;
+use super::mounts::{self, Mount, Source};
+use super::pod::Around;
+use crate::commands::containers::names;
+use crate::commands::volume::Wanted;
+
+/// Validated mounts, each with a target of its own.
+#[derive(Debug, Default)]
+pub struct Mounts(Vec<Mount>);
+
+impl Mounts {
+    pub fn of_flags(run: &Run, around: &Around<'_>) -> Result<Mounts, String> {
+        let volumes = run.volume.iter().map(|text| mounts::volume(text, around.directory));
+        let long = run.mount.iter().map(|text| mounts::mount(text, around.directory));
+        let mut all = Mounts::default();
+        for mount in volumes.chain(long).chain(run.tmpfs.iter().map(|text| mounts::tmpfs(text))) {
+            let mount = mount?;
+            match &mount.source {
+                _ if all.has(&mount.target) => {
+                    return Err(format!("duplicate mount point {}: mount one thing there", mount.target));
+                }
+                Source::Host { path, must_exist: true } if (around.is_missing)(path) => {
+                    return Err(format!(
+                        "--mount: {path} does not exist; make it, or write -v, which makes a directory"
+                    ));
+                }
+                Source::Named(name) if run.reschedule => {
+                    return Err(format!(
+                        "volume {name} stays on one machine, so its container cannot move: leave --reschedule out"
+                    ));
+                }
+                _ => all.0.push(mount),
+            }
+        }
+        Ok(all)
+    }
+
+    fn has(&self, target: &str) -> bool {
+        self.0.iter().any(|mount| mount.target == target)
+    }
+
+    /// Adds an anonymous volume for each path in the `Volumes` of an image's configuration.
+    pub fn add_declared(&mut self, declared: &Value) {
+        for path in declared.as_object().into_iter().flatten().map(|(path, _)| path) {
+            let Ok(mut mount) = Mount::new(Source::Anonymous, &format!("/{path}")) else { continue };
+            if self.has(&mount.target) {
+                continue;
+            }
+            let persistent = |outer: &&Mount| matches!(outer.source, Source::Named(_) | Source::Host { .. });
+            let target = &mount.target;
+            let outer =
+                self.0.iter().filter(persistent).find(|outer| Path::new(target).starts_with(&outer.target));
+            mount.warning = outer.map(|outer| {
+                format!(
+                    "the image's VOLUME {target} gets an anonymous volume, which hides that part of the mount at {}: mount {target} itself to keep its data there",
+                    outer.target
+                )
+            });
+            self.0.push(mount);
+        }
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|mount| mount.warning.as_deref())
+    }
+
+    /// Writes the mounts into the pod, and returns the volumes that it needs.
+    pub fn apply(self, pod: &mut Object, new_name: impl Fn() -> String) -> Result<Vec<Wanted>, String> {
+        let (mut volumes, mut mounts, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut filled, mut tmpfs) = (Vec::new(), Vec::new());
+        for (number, mount) in self.0.into_iter().enumerate() {
+            let is_anonymous = mount.source == Source::Anonymous;
+            let id = format!("{}{number}", if is_anonymous { ANONYMOUS_PREFIX } else { "v" });
+            let mut claim = |name: String| -> Result<Value, String> {
+                let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
+                filled.extend((!mount.no_copy).then(|| id.clone()));
+                wanted.push(Wanted { name, is_anonymous, labels: mount.labels.clone() });
+                Ok(volume)
+            };
+            let mut volume = match &mount.source {
+                Source::Host { path, .. } => json!({"hostPath": {"path": path}}),
+                Source::Named(name) => claim(name.clone())?,
+                Source::Anonymous => claim(new_name())?,
+                Source::Memory => json!({"emptyDir": {"medium": "Memory"}}),
+            };
+            volume["name"] = json!(id);
+            if let Some(size) = mount.size {
+                volume["emptyDir"]["sizeLimit"] = json!(size.to_string());
+            }
+            tmpfs.extend(mount.tmpfs.iter().map(|option| format!("{id}:{option}")));
+            let mut mounted = json!({"name": id, "mountPath": mount.target, "readOnly": mount.read_only});
+            if let Some(path) = mount.sub_path {
+                mounted["subPath"] = json!(path);
+            }
+            volumes.push(volume);
+            mounts.push(mounted);
+        }
+        pod.0["spec"]["volumes"] = json!(volumes);
+        pod.0["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
+        for (name, items) in [(FILLED, filled), (TMPFS, tmpfs)] {
+            if !items.is_empty() {
+                pod.set_annotation(name, &items.join(","));
+            }
+        }
+        Ok(wanted)
+    }
+}

@@ -1,5 +1,6 @@
 //! Containers keep their image, volumes and published ports.
 
+use std::fs::File;
 use std::net::UdpSocket;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -232,14 +233,10 @@ fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
 
     // The previous container sent first, from the published port, as a VPN peer does.
     run("-p 514:514/udp");
-    let pid = world.host(0).machine_pid(sh.run("busybox pidof sleep").parse().unwrap()).unwrap().unwrap();
-    let network = std::fs::File::open(format!("/proc/{pid}/ns/net")).unwrap();
-    let own = world
-        .host(0)
-        .within(|| setns(&network, CloneFlags::CLONE_NEWNET).map(|()| UdpSocket::bind("0.0.0.0:514")))
-        .unwrap()
-        .unwrap()
-        .unwrap();
+    let (init, pid) = (world.host(0).init_pid().unwrap(), sh.run("busybox pidof sleep"));
+    let network = File::open(format!("/proc/{init}/root/proc/{pid}/ns/net")).unwrap();
+    let bind = || setns(&network, CloneFlags::CLONE_NEWNET).map(|()| UdpSocket::bind("0.0.0.0:514"));
+    let own = world.host(0).within(bind).unwrap().unwrap().unwrap();
     let peer = outside();
     own.send_to(b"x", (OUTSIDE, peer.local_addr().unwrap().port())).unwrap();
     peer.set_read_timeout(Some(Duration::from_secs(10))).unwrap();

@@ -10,6 +10,7 @@ mod prune;
 mod save;
 mod transfer;
 
+use api::containers::CONTAINER;
 use api::reference::Reference;
 use clap::Args;
 use hyper::Method;
@@ -193,7 +194,7 @@ fn users(pods: &Value, name: &str) -> Vec<String> {
         images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
     };
     let pods = pods["items"].as_array().into_iter().flatten().filter(names);
-    let pods = pods.filter(|pod| !super::run::is_container(pod));
+    let pods = pods.filter(|pod| pod["metadata"]["annotations"][CONTAINER] != "true");
     pods.map(|pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))).collect()
 }
 

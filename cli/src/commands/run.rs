@@ -24,6 +24,7 @@ pub use machine::chosen as machine;
 pub use standing::{Standing, Standings, is_lost, standing};
 pub use values::labels;
 use volumes::Mounts;
+pub use volumes::Wanted;
 
 /// Exit code where no container ran.
 pub const NOTHING_RAN: u8 = 125;
@@ -215,7 +216,7 @@ impl Run {
         &self,
         client: &Client,
         pod: &Object,
-        volumes: &[volume::Wanted],
+        volumes: &[Wanted],
         node: Option<&str>,
     ) -> Result<Value, CommandError> {
         for wanted in volumes {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::containers::filters::{Filters, has_label, is_named};
 use super::containers::{labels, names, outcome, show};
+use super::run::Wanted;
 use super::{CommandError, images, words};
 use crate::client::{Client, ClientError};
 use crate::output;
@@ -115,14 +116,6 @@ async fn make(
         Err(error) if error.code() != Some(409) => Err(error.into()),
         _ => Ok(()),
     }
-}
-
-/// A volume that a new container mounts.
-pub struct Wanted {
-    pub name: String,
-    pub is_anonymous: bool,
-    /// `KEY=VALUE`; an existing volume keeps its own.
-    pub labels: Vec<String>,
 }
 
 /// Sees to it that a container on this machine can have a volume.

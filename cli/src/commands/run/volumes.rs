@@ -12,7 +12,14 @@ use super::Run;
 use super::mounts::{self, Mount, Source};
 use super::pod::Around;
 use crate::commands::containers::names;
-use crate::commands::volume::Wanted;
+
+/// A volume that a new container mounts.
+pub struct Wanted {
+    pub name: String,
+    pub is_anonymous: bool,
+    /// `KEY=VALUE`; an existing volume keeps its own.
+    pub labels: Vec<String>,
+}
 
 /// Validated mounts, each with a target of its own.
 #[derive(Debug, Default)]

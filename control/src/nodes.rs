@@ -20,6 +20,7 @@ use super::step::{Context, Step};
 use super::taints::{self, Toleration};
 use crate::fencing::policy;
 use crate::health::{self, Health};
+use crate::volumes::anonymous;
 use fate::{Fate, Reason};
 
 /// Seconds that a pod without a toleration stays on a node whose agent is down, as in Kubernetes.
@@ -165,7 +166,8 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
                 let text = format!("Node {name} is unreachable: starting the container on another node");
                 step.warn((known.kind, &known.object), "TaintManagerEviction", text);
                 step.reads.extend(self::key(name));
-                step.put_changed(key, known, elsewhere(cx, &known.object));
+                let moved = anonymous::renewed(cx, elsewhere(cx, &known.object), &mut step);
+                step.put_changed(key, known, moved);
             }
             (Fate::Stays(Reason::Other), Some(node)) if is_replaced && pod.is_active() => {
                 // An exclusive pod gets no replacement while it terminates, so it is better off running.

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-use api::{Object, keys};
+use api::{Object, containers, keys};
 use raft_store::View;
 use serde_json::json;
 
@@ -81,8 +81,11 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
     if owner(objects, pod).is_some_and(|owner| owner.text("/spec/template/spec/nodeName") == node) {
         return true;
     }
-    // An ephemeral volume is created again with the replacement.
-    let persistent = pod.list("/spec/volumes").iter().filter(|volume| volume["ephemeral"].is_null());
+    // An ephemeral volume is created again with the replacement, and so are the anonymous volumes of a rescheduled container.
+    let is_rescheduled = containers::is(pod, containers::RESCHEDULE);
+    let persistent = pod.list("/spec/volumes").iter().filter(|volume| {
+        volume["ephemeral"].is_null() && !(is_rescheduled && containers::anonymous_claim(volume).is_some())
+    });
     let volumes: Vec<_> = persistent
         .filter_map(|volume| {
             objects.object("PersistentVolumeClaim", pod.namespace(), &claim_name(pod, volume)?)

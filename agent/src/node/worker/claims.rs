@@ -50,11 +50,11 @@ pub async fn located(cluster: &MemberContext, pod: &Object) -> Result<Object, St
     for (index, volume) in pod.list("/spec/volumes").iter().enumerate() {
         let Some(claim) = claim_name(pod, volume) else { continue };
         let found = found(&view, pod.namespace(), &claim)?;
-        // No earlier pod has had an anonymous volume.
-        let is_own = containers::anonymous_claims(pod).any(|own| own == claim);
-        if let Some(other) = surplus(&view, &here).filter(|_| !is_own) {
+        let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
+        if let Some(other) = orphans.find(|other| may_use(cluster, other, pod.namespace(), &claim)) {
+            let (namespace, name) = (&other.spec.namespace, &other.spec.name);
             return Err(format!(
-                "pod {other} was replaced while this machine was away, and may still write to its data: waits for its end"
+                "waiting for the deleted pod {namespace}/{name} to stop: it may still write to the volume"
             ));
         }
         let path = make_ready(cluster, &found, volume_group(pod))
@@ -103,18 +103,22 @@ fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
     volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" has no volume yet"))
 }
 
-/// A pod that runs here though the cluster has it no more.
-fn surplus(view: &View, pods: &[PodState]) -> Option<String> {
-    let runs =
-        |pod: &&PodState| pod.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)));
-    let is_known = |pod: &PodState| {
-        let entry = view.get(keys::object(super::pods(), &pod.spec.namespace, &pod.spec.name).as_bytes());
-        entry
-            .and_then(|entry| decode_object(entry).ok())
-            .is_some_and(|known| known.uid() == pod.spec.uid.as_str())
+/// Whether a pod on this node mounts the claim, or its object is unknown.
+fn may_use(cluster: &MemberContext, state: &PodState, namespace: &str, claim: &str) -> bool {
+    let saved =
+        || Object::from_slice(&std::fs::read(cluster.runtime.document_path(&state.spec.uid)).ok()?).ok();
+    let mounts = |pod: Object| {
+        pod.list("/spec/volumes").iter().any(|one| claim_name(&pod, one).as_deref() == Some(claim))
     };
-    let found = pods.iter().filter(runs).find(|pod| !is_known(pod))?;
-    Some(format!("{}/{}", found.spec.namespace, found.spec.name))
+    state.spec.namespace == namespace && saved().is_none_or(mounts)
+}
+
+/// Whether a pod still runs on this node although its object is gone.
+fn is_orphan(view: &View, pod: &PodState) -> bool {
+    let entry = view.get(keys::object(super::pods(), &pod.spec.namespace, &pod.spec.name).as_bytes());
+    let stored = entry.and_then(|entry| decode_object(entry).ok());
+    pod.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+        && stored.is_none_or(|stored| stored.uid() != pod.spec.uid.as_str())
 }
 
 fn mount_read_only(pod: &mut Object, volume: &Value) {

@@ -15,6 +15,7 @@ use crate::context::MemberContext;
 use crate::members::Member;
 use crate::mesh::wire::{Request, Response};
 use crate::node::fabric::leaving;
+use crate::node::images::copies::report::ImageHealth;
 pub use peer::Peer;
 
 /// For a member's answer.
@@ -78,7 +79,23 @@ pub(crate) async fn everywhere(cluster: &MemberContext, has_joined: bool) -> Vec
         };
         (member.name, found)
     });
-    join_all(asked).await
+    let mut found = join_all(asked).await;
+    if let Some((_, own)) = found.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
+        own.extend(images(cluster));
+    }
+    found
+}
+
+/// The images of the whole cluster that have too few copies. One copy is enough to use an image, so that is only a note.
+fn images(cluster: &MemberContext) -> Vec<Finding> {
+    let notes = ImageHealth::of(&cluster.store.view(), &cluster.suspects()).notes();
+    let finding = |(text, is_fault): (String, bool)| Finding {
+        topic: "images".into(),
+        is_fault,
+        is_note: !is_fault,
+        text,
+    };
+    notes.into_iter().map(finding).collect()
 }
 
 /// An overlay that is still being made looks like a closed port.

@@ -21,6 +21,7 @@ mod store;
 mod testing;
 pub mod timing;
 
+pub use node::images::copies::report as copies;
 pub use start::config::Config;
 pub use start::{RunError, run};
 

@@ -56,9 +56,9 @@ pub enum ImageError {
     #[error("{0}")]
     Write(#[from] TransactError),
     #[error(
-        "{reference} is on this machine only: no other live machine took a copy, so it is not acknowledged; look at 'skein cluster status' and load it again"
+        "{reference} is on this machine only: {why}, so it is not acknowledged; look at 'skein cluster status' and load it again"
     )]
-    OneCopy { reference: String },
+    TooFewCopies { reference: String, why: copies::repair::PlaceError },
     #[error("{name:?} cannot be the name of an image: {why}")]
     Name { name: String, why: ReferenceError },
     #[error("{0}")]

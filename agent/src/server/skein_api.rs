@@ -7,6 +7,7 @@ pub(crate) mod containers;
 mod images;
 pub(crate) mod machine_usage;
 pub(crate) mod network;
+mod nodes;
 pub(crate) mod upkeep;
 pub(crate) mod users;
 
@@ -27,9 +28,10 @@ use super::pod_streams;
 use crate::context::MemberContext;
 use crate::keyring::{Ring, keeper, signing};
 use crate::members::in_view;
-use crate::members::join::{self, RemoveError};
+use crate::members::join;
 use crate::members::voters;
 use crate::node::fabric::DNS;
+use crate::node::images::copies::report::ImageHealth;
 use crate::recovery::survey;
 use control::health::{Health, nodes_that};
 
@@ -93,7 +95,9 @@ pub async fn answer(
             pod_streams::own_forward(cluster, namespace, pod, request).await
         }
         (Method::GET, ["nodes", name, "usage"]) => machine_usage::answer(cluster, name).await,
-        (Method::DELETE, ["nodes", name]) => remove_member(cluster, name, query.is_true("force")).await,
+        (Method::DELETE, ["nodes", name]) => nodes::remove(cluster, name, query.is_true("force")).await,
+        (Method::GET, ["nodes", name, "last-copies"]) => nodes::last_copies(cluster, name).await,
+        (Method::POST, ["nodes", name, "copy-images"]) => nodes::copy_images(cluster, name).await,
         (Method::PUT, ["voters"]) => upkeep::pin_voters(cluster, request).await,
         (Method::POST, ["recover"]) => upkeep::recover(cluster, request).await,
         (Method::GET, ["backup"]) => upkeep::download(cluster).await,
@@ -175,7 +179,7 @@ async fn status(cluster: &MemberContext) -> Reply {
             "feed": replica.fed_by.map(|fed| feed(&fed, index, name_of)), "members": members, "revision": view.revision().0, "objects": {"count": view.len(), "bytes": view.bytes(), "bytesAllowed": raft_store::limits::STATE_BYTES}, "appliedIndex": index, "term": term, "stateHash": crate::keyring::pki::hex(&view.hash()),
             "version": crate::members::versions::shown(&view),
             "votersPinned": pinned, "votersWanted": raft_store::autopilot::wanted_voters(voters::eligible(&view), pinned),
-            "advice": advice,
+            "advice": advice, "images": ImageHealth::of(&view, &suspects),
             "keyring": keyring(&view, replica.leader, name_of),
             "brake": crate::members::brake::is_on(&view), "epoch": crate::recovery::number(cluster.identity.epoch), "recoveries": recoveries(&view),
         }),
@@ -217,14 +221,6 @@ fn keyring(
 fn recoveries(view: &raft_store::View) -> Vec<Value> {
     let audits = view.prefix(crate::recovery::AUDIT.as_bytes(), None);
     audits.filter_map(|entry| serde_json::from_slice(entry.value()).ok()).collect()
-}
-
-async fn remove_member(cluster: &MemberContext, name: &str, force: bool) -> Reply {
-    match join::remove(cluster, name, force).await {
-        Ok(()) => Ok(http::json(200, &json!({"removed": name}))),
-        Err(RemoveError::Write(error)) => Err(crate::objects::write_error(error)),
-        Err(error) => Err(ApiError::BadRequest(error.to_string())),
-    }
 }
 
 async fn token(cluster: &MemberContext, no_voter: bool) -> Reply {

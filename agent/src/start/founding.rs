@@ -3,6 +3,8 @@
 //! Decides what every cluster begins with. It must not be told twice: the caller sees to that.
 
 use super::*;
+use crate::node::images::copies::repair;
+use crate::node::images::copies::report::ImageHealth;
 
 /// A new cluster as its first member begins it.
 struct Founded {
@@ -114,6 +116,9 @@ pub(super) async fn restore_cluster(
         }
     };
     let mut answer = begun.await.map_err(|error| RunError::Begun(Box::new(error)))?;
+    // The backup's holder lists describe the old cluster. The leader corrects whatever this misses.
+    let _ = tokio::time::timeout(timing::REQUEST_DEADLINE, repair::correct_holders(&cluster)).await;
+    answer["images"] = json!(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
     answer["secretsKept"] = json!(recovery_key.is_some());
     answer["from"] = json!(restored.cluster);
     answer["objects"] = json!(restored.objects);

@@ -142,9 +142,11 @@ impl<K: Ord + Clone> Shelf<K> {
         self.repositories.get(repository)?.get(key).map(|entry| entry.digest)
     }
 
-    /// How many records have a manifest, by its name or below an index.
-    pub fn holding(&self, repository: &str, digest: &Digest) -> usize {
-        self.entries(repository).filter(|(_, entry)| entry.manifests.contains(digest)).count()
+    /// The records that have a manifest, by its name or below an index.
+    pub fn holding(&self, repository: &str, digest: &Digest) -> impl Iterator<Item = &K> {
+        self.entries(repository)
+            .filter(move |(_, entry)| entry.manifests.contains(digest))
+            .map(|(key, _)| key)
     }
 
     /// The records without a tag that a new one makes needless: it brings these manifests, its own first. One that is about

@@ -1,7 +1,12 @@
-//! An image's blobs on their way: to this machine when a pod needs them, to a second one when they are loaded or a holder dies.
+//! Moving an image's blobs between nodes, and recording a new image once it has enough copies.
 //!
-//! Decides where blobs come from; a load is acknowledged when two live machines have it (all, when there are fewer). It must not trust
-//! bytes: the store of `runtime` verifies every blob against its digest.
+//! Decides where blobs are fetched from; [`plan`] decides where copies belong. It must not trust bytes: the image store verifies every
+//! blob against its digest.
+
+mod plan;
+pub(crate) mod repair;
+pub mod report;
+pub(crate) mod survey;
 
 use std::collections::BTreeSet;
 use std::io::BufRead;
@@ -12,7 +17,7 @@ use api::{Object, duration, keys};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use images::{Digest, Loaded, ManifestError, PutError};
-use raft_store::NodeId;
+use raft_store::{NodeId, Revision};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -25,17 +30,14 @@ use crate::clock;
 use crate::context::MemberContext;
 use crate::mesh::wire::{self, Request, Response};
 use crate::mesh::{Class, MeshError};
-use crate::objects::decode_object;
 use crate::store::TransactionBuilder;
+pub use repair::repair;
+use repair::{is_placed, place};
 
 /// Blobs of one image that come at a time.
 pub(super) const AT_ONCE: usize = 4;
-/// How many live machines keep each image.
-pub const COPIES: usize = 2;
 /// After which one that holds a blob and says nothing is given up for another one.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Bytes a second that a machine takes at least.
-const SLOWEST: u64 = 64 << 10;
 /// Bytes a second that a disk takes at least.
 const SLOWEST_DISK: u64 = 4 << 20;
 
@@ -105,7 +107,8 @@ impl Images {
                 return Ok(());
             }
             let damaged = self.store.is_damaged(digest);
-            let (digest, holders) = (digest.to_string(), holders.join(", "));
+            let holders = if holders.is_empty() { "none".into() } else { holders.join(", ") };
+            let digest = digest.to_string();
             let reference = image.text("/spec/reference").to_string();
             Err(match damaged {
                 true => ImageError::NoGoodCopy { digest, reference, holders },
@@ -150,7 +153,7 @@ impl Images {
             if !tried.insert(member.id) {
                 continue;
             }
-            if self.fetch(cluster, member.node_id(), digest, size).await.is_ok() {
+            if self.download(cluster, member.node_id(), digest, size).await.is_ok() {
                 return true;
             }
             failed().insert(member.node_id());
@@ -158,8 +161,21 @@ impl Images {
         false
     }
 
-    /// Fetches one blob from one member, verifies and syncs it.
+    /// Fetches one blob from one member, unless this node has it or receives it meanwhile.
     pub async fn fetch(
+        &self,
+        cluster: &MemberContext,
+        from: NodeId,
+        digest: &Digest,
+        size: u64,
+    ) -> Result<(), ImageError> {
+        let lock = self.lock_of(digest);
+        let _one = lock.lock().await;
+        if self.store.renew(digest) { Ok(()) } else { self.download(cluster, from, digest, size).await }
+    }
+
+    /// Downloads one blob from one member, verifies and syncs it. The caller holds the blob's lock.
+    async fn download(
         &self,
         cluster: &MemberContext,
         from: NodeId,
@@ -267,91 +283,39 @@ pub async fn keep_and_record(
     image: &Loaded,
     is_built: bool,
 ) -> Result<Object, ImageError> {
-    let holders = spread(cluster, &image.blobs, &[cluster.name().to_string()]).await;
-    let live = cluster.roster.all().len().saturating_sub(cluster.suspects().len());
-    if holders.len() < COPIES.min(live) {
-        return Err(ImageError::OneCopy { reference: reference.into() });
+    let mut holders = Vec::new();
+    loop {
+        let placed = place(cluster, &image.blobs, holders).await;
+        holders = placed.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
+        let (object, revision) = record(cluster, reference, image, &holders, is_built).await?;
+        if is_placed(cluster, &holders, revision).await {
+            return Ok(object);
+        }
     }
-    record(cluster, reference, image, holders, is_built).await
+}
+
+/// Whether the record says that no node has the image.
+pub(super) fn is_lost(image: &Object) -> bool {
+    image.list("/status/holders").is_empty()
+}
+
+/// Whether a listed holder of the image is up.
+pub(super) fn is_held(cluster: &MemberContext, image: &Object) -> bool {
+    let nodes = survey::nodes_now(cluster);
+    holders(image).iter().any(|name| nodes.is_up(name))
 }
 
 fn holders(image: &Object) -> Vec<String> {
     image.list("/status/holders").iter().filter_map(|holder| holder.as_str().map(String::from)).collect()
 }
 
-/// Asks machines, in the order of a rendezvous hash, to keep the blobs until there are enough copies. Answers who holds them.
-pub(super) async fn spread(cluster: &MemberContext, blobs: &[(Digest, u64)], have: &[String]) -> Vec<String> {
-    let suspects = cluster.suspects();
-    let key = blobs.first().map(|(digest, _)| digest.hex()).unwrap_or_default();
-    let mut candidates: Vec<_> = cluster
-        .roster
-        .all()
-        .into_iter()
-        .filter(|member| !have.contains(&member.name) && !suspects.contains(&member.node_id()))
-        .collect();
-    candidates.sort_by_key(|member| Sha256::digest(format!("{}{key}", member.name)).to_vec());
-    let mut holders = have.to_vec();
-    for member in candidates {
-        if holders.len() >= COPIES {
-            break;
-        }
-        if keep(cluster, member.node_id(), blobs).await.is_ok() {
-            holders.push(member.name);
-        }
-    }
-    holders
-}
-
-/// Which live holders have the blobs, and which say that they have not: a damaged blob is no copy. Who does not answer is `silent`
-/// from then on and taken at its word.
-async fn call_holders(
-    cluster: &MemberContext,
-    image: &Object,
-    blobs: &[(Digest, u64)],
-    silent: &mut BTreeSet<NodeId>,
-) -> (Vec<String>, Vec<String>) {
-    let suspects = cluster.suspects();
-    let members = holders(image).into_iter().filter_map(|name| cluster.roster.by_name(&name));
-    let (mut having, mut lacking) = (Vec::new(), Vec::new());
-    for member in members.filter(|member| !suspects.contains(&member.node_id())) {
-        let id = member.node_id();
-        let has_all = if id == cluster.me() {
-            blobs.iter().all(|(digest, _)| cluster.images.store.has(digest))
-        } else if silent.contains(&id) {
-            true
-        } else {
-            let digests = blobs.iter().map(|(digest, _)| digest.to_string()).collect();
-            match cluster.mesh.request(id, Request::HaveBlobs(digests)).await {
-                Ok(Response::Blobs(has)) => !has.contains(&false),
-                _ => silent.insert(id),
-            }
-        };
-        if has_all { having.push(member.name) } else { lacking.push(member.name) }
-    }
-    (having, lacking)
-}
-
-async fn keep(cluster: &MemberContext, member: NodeId, blobs: &[(Digest, u64)]) -> Result<(), MeshError> {
-    for (digest, size) in blobs {
-        let request = Request::KeepBlob { digest: digest.to_string(), size: *size, from: cluster.me().0 };
-        let time = SILENCE + Duration::from_secs(size / SLOWEST);
-        let kept = tokio::time::timeout(time, cluster.mesh.request_bulk(member, request)).await;
-        let late = || MeshError::Broken { name: member.to_string(), why: "it takes too long".into() };
-        match kept.map_err(|_| late())?? {
-            Response::Done => {}
-            other => return Err(MeshError::Broken { name: member.to_string(), why: format!("{other:?}") }),
-        }
-    }
-    Ok(())
-}
-
 async fn record(
     cluster: &MemberContext,
     reference: &str,
     image: &Loaded,
-    holders: Vec<String>,
+    holders: &[String],
     is_built: bool,
-) -> Result<Object, ImageError> {
+) -> Result<(Object, Revision), ImageError> {
     let [name, _] = object_names(reference);
     let key = keys::object(images(), "", &name);
     let size: u64 = image.blobs.iter().map(|(_, size)| size).sum();
@@ -373,8 +337,9 @@ async fn record(
         object.0["spec"]["built"] = json!(true);
     }
     // The last load of a name wins, as with a tag.
-    cluster.store.transact(TransactionBuilder::new().put(&key, object.to_vec()).build(), None).await?;
-    Ok(object)
+    let revision =
+        cluster.store.transact(TransactionBuilder::new().put(&key, object.to_vec()).build(), None).await?;
+    Ok((object, revision))
 }
 
 /// Records an image under a further name.
@@ -388,46 +353,4 @@ pub async fn tag(cluster: &MemberContext, image: &Object, reference: &str) -> Re
     tagged.set(&["spec", "reference"], json!(reference));
     cluster.store.transact(TransactionBuilder::new().put(&key, tagged.to_vec()).build(), None).await?;
     Ok(tagged)
-}
-
-/// Keeps two live copies of every image: called by the leader when machines die or come. False if a copy is still missing that
-/// could be made.
-pub async fn repair(cluster: &Arc<MemberContext>) -> bool {
-    let (mut whole, mut silent) = (true, BTreeSet::new());
-    let view = cluster.store.view();
-    let suspects = cluster.suspects();
-    for entry in view.prefix(keys::prefix(images(), None).as_bytes(), None) {
-        let Ok(image) = decode_object(entry) else { continue };
-        let Ok(blobs) = blobs_of(&image) else { continue };
-        let (live, lacking) = call_holders(cluster, &image, &blobs, &mut silent).await;
-        let members =
-            cluster.roster.all().into_iter().filter(|member| !suspects.contains(&member.node_id())).count();
-        let wanted = COPIES.min(members);
-        if live.len() >= wanted || (live.is_empty() && lacking.is_empty()) {
-            continue;
-        }
-        // This machine fetches what it lacks first: the others are sent copies from here.
-        if cluster.images.bring(cluster, &image, &blobs).await.is_err() {
-            whole = false;
-            continue;
-        }
-        let mut have = live.clone();
-        if !have.iter().any(|name| name == cluster.name()) {
-            have.push(cluster.name().to_string());
-        }
-        let now = spread(cluster, &blobs, &have).await;
-        whole &= now.len() >= wanted;
-        let mut new = image.clone().without_resource_version();
-        let kept: Vec<String> = holders(&image)
-            .into_iter()
-            .filter(|name| !now.contains(name) && !lacking.contains(name))
-            .filter(|name| cluster.roster.by_name(name).is_some())
-            .collect();
-        new.set(&["status", "holders"], json!(now.into_iter().chain(kept).collect::<Vec<_>>()));
-        let key = String::from_utf8_lossy(entry.key()).into_owned();
-        let plan =
-            TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec());
-        whole &= cluster.store.transact(plan.build(), None).await.is_ok();
-    }
-    whole
 }

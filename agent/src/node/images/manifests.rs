@@ -11,10 +11,11 @@ use api::reference::OWN_REGISTRY;
 use api::{Object, duration, keys};
 use images::Digest;
 use images::distribution::{Document, Fault, ManifestName, no_room};
-use raft_store::View;
+use raft_store::{Revision, View};
 use serde_json::{Value, json};
 
-use super::copies::{COPIES, spread};
+use super::copies::is_lost;
+use super::copies::repair::{is_placed, place};
 use super::shelf::record;
 use super::{Images, images, object_names};
 use crate::clock;
@@ -85,12 +86,6 @@ impl Images {
             needed.seen.iter().map(|(digest, size)| (*digest, *size)).collect();
         // The first one chooses the other machine: it has the layer already that images share.
         blobs.sort_by_key(|(_, size)| Reverse(*size));
-        let holders = spread(cluster, &blobs, &[cluster.name().to_string()]).await;
-        let live = cluster.roster.all().len().saturating_sub(cluster.suspects().len());
-        if holders.len() < COPIES.min(live) {
-            let why = "no second machine took a copy, so it is not acknowledged: see 'skein cluster status', and push again";
-            return Err(Fault::Unavailable(why.into()));
-        }
         let image = document.for_this_machine().filter(|image| needed.seen.contains_key(image));
         let is_index = document.manifests().next().is_some();
         let here = |blob: &&Value| blob["isElsewhere"] != true;
@@ -104,8 +99,18 @@ impl Images {
         if let Some(subject) = document.subject() {
             spec["subject"] = json!(subject.to_string());
         }
-        self.write(cluster, repository, name, &spec, &json!({"holders": holders})).await?;
-        Ok((digest, document.subject()))
+        let mut holders = Vec::new();
+        loop {
+            holders = place(cluster, &blobs, holders).await.map_err(|why| {
+                Fault::Unavailable(format!(
+                    "{why}, so it is not acknowledged: see 'skein cluster status', and push again"
+                ))
+            })?;
+            let revision = self.write(cluster, repository, name, &spec, &json!({"holders": holders})).await?;
+            if is_placed(cluster, &holders, revision).await {
+                return Ok((digest, document.subject()));
+            }
+        }
     }
 
     /// All blobs of a manifest and of those below it, if the repository has them.
@@ -186,7 +191,7 @@ impl Images {
         false
     }
 
-    /// A manifest's digest and bytes.
+    /// A manifest's digest and bytes. A lost image counts as absent, so that clients push it again instead of skipping it.
     pub async fn manifest(
         &self,
         cluster: &Arc<MemberContext>,
@@ -195,7 +200,12 @@ impl Images {
         name: &ManifestName,
     ) -> Result<Option<(Digest, Vec<u8>)>, Fault> {
         let found = self.shelves.ask(view, |shelf| {
-            let (_, digest) = shelf.find(repository, name)?;
+            let (key, digest) = shelf.find(repository, name)?;
+            let is_gone = |key: &Key| record(view, key).is_some_and(|image| is_lost(&image));
+            let is_tag = matches!(name, ManifestName::Tag(_));
+            if is_gone(key) && (is_tag || shelf.holding(repository, &digest).all(is_gone)) {
+                return None;
+            }
             Some((digest, shelf.blob(repository, &digest)?.1))
         });
         let Some((digest, size)) = found else { return Ok(None) };
@@ -216,7 +226,7 @@ impl Images {
         name: &ManifestName,
         spec: &Value,
         status: &Value,
-    ) -> Result<(), Fault> {
+    ) -> Result<Revision, Fault> {
         // Its own digest is the first.
         let manifests =
             spec["blobs"].as_array().into_iter().flatten().filter(|blob| blob["isManifest"] == true);
@@ -240,7 +250,7 @@ impl Images {
             }
             match cluster.store.transact(plan.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
-                done => return done.map(drop).map_err(|error| busy(&error)),
+                done => return done.map_err(|error| busy(&error)),
             }
         }
         Err(Fault::Unavailable(CONTENDED.into()))
@@ -258,7 +268,7 @@ impl Images {
         let old = record(view, &key.to_vec())?;
         let (digest, has_others) = self.shelves.ask(view, |shelf| {
             let digest = shelf.digest_at(repository, &key.to_vec())?;
-            Some((digest, shelf.holding(repository, &digest) > 1))
+            Some((digest, shelf.holding(repository, &digest).count() > 1))
         })?;
         let is_about = !old.text("/spec/subject").is_empty();
         if has_others || brought.first() == Some(&digest) || (!is_about && brought.contains(&digest)) {

@@ -20,7 +20,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use super::copies::{AT_ONCE, keep_and_record, written};
+use super::copies::survey::nodes_now;
+use super::copies::{AT_ONCE, is_held, keep_and_record, written};
 use super::progress::{Progress, Stage};
 use super::{ImageError, Images, find, has_digest, named, of_podman};
 use crate::clock;
@@ -206,7 +207,8 @@ impl Images {
         }
         let pulled = async {
             let registry = Registry::new(&reference, Path::new(PLACES), &wish.keys)?;
-            if let Some(known) = known
+            // An image without a reachable copy is downloaded again, even if its tag has not moved.
+            if let Some(known) = known.filter(|known| is_held(cluster, known))
                 && has_digest(&known, &registry.digest().await?.to_string())
             {
                 return Ok(known);
@@ -309,11 +311,10 @@ fn settled(error: ImageError) -> Refusal {
     Refusal { why: error.to_string(), settled: true }
 }
 
-/// The same machine for everybody who asks, as long as it lives.
+/// The node that pulls an image: the same for all who ask, among those that take new copies.
 fn puller(cluster: &MemberContext, reference: &str) -> NodeId {
-    let suspects = cluster.suspects();
-    let members = cluster.roster.all();
-    let live = members.iter().filter(|member| !suspects.contains(&member.node_id()));
-    let first = live.min_by_key(|member| Sha256::digest(format!("{}{reference}", member.name)).to_vec());
-    first.map_or(cluster.me(), |member| member.node_id())
+    let nodes = nodes_now(cluster);
+    let takers = nodes.0.iter().filter(|(name, _)| nodes.takes_copies(name));
+    let first = takers.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
+    first.map_or(cluster.me(), |(_, node)| node.id)
 }

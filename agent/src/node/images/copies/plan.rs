@@ -1,0 +1,205 @@
+//! Where the copies of an image belong, and which nodes are listed as its holders.
+//!
+//! Decides from the members, an image's record and what the nodes reported about their blobs. Does no IO.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use images::Digest;
+use raft_store::NodeId;
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+
+/// How many reachable nodes keep each image.
+const COPIES: usize = 2;
+
+/// A blob's digest and size.
+pub type Blob = (Digest, u64);
+
+/// The part of an Image object that placement depends on.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "Stored")]
+pub struct Record {
+    pub reference: String,
+    pub blobs: Vec<Blob>,
+    pub holders: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Stored {
+    spec: StoredSpec,
+    #[serde(default)]
+    status: StoredStatus,
+}
+
+#[derive(Deserialize)]
+struct StoredSpec {
+    reference: String,
+    blobs: Vec<StoredBlob>,
+}
+
+#[derive(Deserialize)]
+struct StoredBlob {
+    digest: Digest,
+    size: u64,
+}
+
+#[derive(Default, Deserialize)]
+struct StoredStatus {
+    #[serde(default)]
+    holders: Vec<String>,
+}
+
+impl From<Stored> for Record {
+    fn from(Stored { spec, status }: Stored) -> Record {
+        let blobs = spec.blobs.iter().map(|blob| (blob.digest, blob.size)).collect();
+        Record { reference: spec.reference, blobs, holders: status.holders }
+    }
+}
+
+/// How well an image is replicated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    Replicated,
+    /// It has one reachable copy in a cluster of several nodes.
+    UnderReplicated,
+    /// All its holders are down.
+    Unavailable,
+    /// No member holds it.
+    Lost,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Node {
+    pub id: NodeId,
+    pub is_up: bool,
+    pub is_cordoned: bool,
+}
+
+/// The members that can hold images, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Nodes(pub BTreeMap<String, Node>);
+
+impl Nodes {
+    pub fn is_up(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|node| node.is_up)
+    }
+
+    pub fn are_all_cordoned(&self) -> bool {
+        self.0.values().all(|node| node.is_cordoned)
+    }
+
+    /// Whether new copies may go to this node. If every node is cordoned, they may go to all.
+    pub fn takes_copies(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|node| node.is_up && (!node.is_cordoned || self.are_all_cordoned()))
+    }
+
+    /// How many of the holders are on nodes that are up and stay in the cluster.
+    pub fn safe_copies(&self, holders: &[String]) -> usize {
+        holders.iter().filter(|name| self.takes_copies(name)).count()
+    }
+
+    /// How many further copies the nodes that stay should take. At least one copy is wanted even if none of them is up.
+    pub fn missing(&self, holders: &[String]) -> usize {
+        let takers = self.0.keys().filter(|name| self.takes_copies(name)).count();
+        takers.clamp(1, COPIES).saturating_sub(self.safe_copies(holders))
+    }
+
+    /// The nodes that could take a further copy, best first: by a rendezvous hash of the first blob.
+    pub fn candidates(&self, holders: &[String], blobs: &[Blob]) -> Vec<String> {
+        let key = blobs.first().map(|(digest, _)| digest.hex()).unwrap_or_default();
+        let free = self.0.keys().filter(|name| self.takes_copies(name) && !holders.contains(name));
+        let mut candidates: Vec<String> = free.cloned().collect();
+        candidates.sort_by_cached_key(|name| Sha256::digest(format!("{name}{key}")).to_vec());
+        candidates
+    }
+
+    /// Whether a new image with these holders may be acknowledged: a node that stays has it, and so does a second node unless
+    /// none could take it.
+    pub fn may_acknowledge(&self, holders: &[String]) -> bool {
+        let up = holders.iter().filter(|name| self.is_up(name)).count();
+        self.safe_copies(holders) > 0 && (up >= COPIES || self.missing(holders) == 0)
+    }
+
+    /// The holders of a new image. The cordoned node that it came through is listed only while its copy is needed.
+    pub fn to_record(&self, mut holders: Vec<String>) -> Vec<String> {
+        if self.safe_copies(&holders) >= COPIES {
+            holders.retain(|name| {
+                self.0.get(name).is_some_and(|node| !node.is_cordoned || self.are_all_cordoned())
+            });
+        }
+        holders
+    }
+
+    pub fn state(&self, holders: &[String]) -> State {
+        match holders.iter().filter(|name| self.is_up(name)).count() {
+            0 if holders.iter().any(|name| self.0.contains_key(name)) => State::Unavailable,
+            0 => State::Lost,
+            up if up < COPIES.min(self.0.len()) => State::UnderReplicated,
+            _ => State::Replicated,
+        }
+    }
+
+    /// Whether these holders leave nothing to copy or to look for.
+    pub fn is_settled(&self, holders: &[String]) -> bool {
+        self.missing(holders) == 0 && self.state(holders) == State::Replicated
+    }
+}
+
+/// What each node answered about the blobs that it was asked for.
+#[derive(Debug, Default)]
+pub struct Inventory(pub BTreeMap<String, BTreeMap<Digest, bool>>);
+
+impl Inventory {
+    /// Whether the node has all these blobs, or `None` if that is unknown.
+    pub fn has(&self, node: &str, blobs: &[Blob]) -> Option<bool> {
+        let answers = self.0.get(node)?;
+        let each = || blobs.iter().map(|(digest, _)| answers.get(digest).copied());
+        if each().any(|has| has == Some(false)) {
+            Some(false)
+        } else {
+            each().collect::<Option<Vec<_>>>().map(|_| true)
+        }
+    }
+
+    /// The nodes that have this blob.
+    pub fn sources<'a>(&'a self, digest: &'a Digest) -> impl Iterator<Item = &'a String> {
+        self.0.iter().filter(|(_, answers)| answers.get(digest) == Some(&true)).map(|(name, _)| name)
+    }
+
+    /// Those of `names` that are known to have all these blobs.
+    pub fn confirmed(&self, names: &[String], blobs: &[Blob]) -> Vec<String> {
+        names.iter().filter(|name| self.has(name, blobs) == Some(true)).cloned().collect()
+    }
+}
+
+/// What is to be recorded and copied for one image.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The true list of holders. A member that did not answer stays on it.
+    pub holders: Vec<String>,
+    /// The holders that answered.
+    pub confirmed: Vec<String>,
+    /// The nodes to copy to, best first, until no copy is missing. Empty if none is missing, or if a blob has no source.
+    pub targets: Vec<String>,
+}
+
+pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
+    let blobs = &record.blobs;
+    let may_hold = |name: &&String| nodes.0.contains_key(*name) && inventory.has(name, blobs) != Some(false);
+    let mut holders: Vec<String> = record.holders.iter().filter(may_hold).cloned().collect();
+    if !nodes.is_settled(&inventory.confirmed(&holders, blobs)) {
+        // A node that fetched the image to run it, or that came back with its disk, has a copy too.
+        let unlisted: Vec<String> = nodes.0.keys().filter(|name| !holders.contains(name)).cloned().collect();
+        holders.extend(inventory.confirmed(&unlisted, blobs));
+    }
+    let confirmed = inventory.confirmed(&holders, blobs);
+    let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());
+    let targets = match has_sources && nodes.missing(&confirmed) > 0 {
+        true => nodes.candidates(&confirmed, blobs),
+        false => Vec::new(),
+    };
+    Plan { holders, confirmed, targets }
+}

@@ -1,0 +1,136 @@
+//! Copy placement, by example and over all small clusters.
+
+use super::*;
+
+/// Nodes named by one letter, followed by `c` if cordoned and `d` if down.
+fn nodes(text: &str) -> Nodes {
+    let node = |(word, id): (&str, u64)| {
+        let (name, flags) = word.split_at(1);
+        (
+            name.to_string(),
+            Node { id: NodeId(id), is_up: !flags.contains('d'), is_cordoned: flags.contains('c') },
+        )
+    };
+    Nodes(text.split(' ').zip(1..).map(node).collect())
+}
+
+fn names(letters: &str) -> Vec<String> {
+    letters.chars().map(String::from).collect()
+}
+
+fn record(holders: &str) -> Record {
+    let blobs = vec![(Digest::of(b"manifest"), 8), (Digest::of(b"layer"), 5)];
+    Record { reference: "app:1".into(), blobs, holders: names(holders) }
+}
+
+/// Every node that is up answers; those in `having` have the image.
+fn inventory(nodes: &Nodes, having: &str) -> Inventory {
+    let answers =
+        |name: &str| record("").blobs.iter().map(|(digest, _)| (*digest, having.contains(name))).collect();
+    Inventory(
+        nodes.0.keys().filter(|name| nodes.is_up(name)).map(|name| (name.clone(), answers(name))).collect(),
+    )
+}
+
+/// The planned holders, the sorted targets and the state.
+fn planned(cluster: &str, listed: &str, having: &str) -> (String, String, State) {
+    let nodes = nodes(cluster);
+    let mut plan = plan(&nodes, &inventory(&nodes, having), &record(listed));
+    plan.targets.sort();
+    (plan.holders.concat(), plan.targets.concat(), nodes.state(&plan.holders))
+}
+
+#[test]
+fn copies_on_cordoned_nodes_are_copied_to_nodes_that_stay() {
+    assert_eq!(planned("A Bc Cc", "BC", "BC"), ("BC".into(), "A".into(), State::Replicated));
+    assert_eq!(planned("A B Cc D", "AC", "AC"), ("AC".into(), "BD".into(), State::Replicated));
+    assert_eq!(planned("A B Cc", "ABC", "ABC").1, "");
+}
+
+#[test]
+fn a_cordoned_node_takes_no_copy_unless_every_node_is_cordoned() {
+    assert_eq!(planned("A Bc", "A", "A"), ("A".into(), "".into(), State::UnderReplicated));
+    assert_eq!(planned("Ac Bc", "A", "A").1, "B");
+    assert_eq!(planned("Ac", "A", "A"), ("A".into(), "".into(), State::Replicated));
+}
+
+#[test]
+fn non_members_and_nodes_without_the_blobs_are_not_holders() {
+    assert_eq!(planned("A B", "XY", ""), ("".into(), "".into(), State::Lost));
+    assert_eq!(planned("A B C", "AB", "A"), ("A".into(), "BC".into(), State::UnderReplicated));
+}
+
+#[test]
+fn a_holder_that_is_down_stays_listed_and_its_image_is_not_lost() {
+    assert_eq!(planned("A Bd", "BX", "B"), ("B".into(), "".into(), State::Unavailable));
+}
+
+#[test]
+fn an_unlisted_node_with_the_blobs_is_listed_when_a_copy_is_needed() {
+    assert_eq!(planned("A B", "", "B"), ("B".into(), "A".into(), State::UnderReplicated));
+    assert_eq!(planned("A B C", "AX", "AC"), ("AC".into(), "".into(), State::Replicated));
+    assert_eq!(planned("A B C", "AB", "ABC").0, "AB");
+}
+
+#[test]
+fn an_image_is_assembled_from_blobs_on_different_nodes() {
+    let (nodes, record) = (nodes("A B"), record("AB"));
+    let mut inventory = inventory(&nodes, "AB");
+    for (name, (digest, _)) in ["A", "B"].iter().zip(&record.blobs) {
+        inventory.0.get_mut(*name).unwrap().insert(*digest, false);
+    }
+    let plan = plan(&nodes, &inventory, &record);
+    assert_eq!((plan.holders.len(), plan.targets.len()), (0, 2));
+}
+
+#[test]
+fn a_new_image_is_acknowledged_only_when_a_node_that_stays_has_it() {
+    let acknowledged = |cluster: &str, holders: &str| nodes(cluster).may_acknowledge(&names(holders));
+    assert!(acknowledged("Ac", "A") && acknowledged("A Bd", "A") && acknowledged("A Bc", "A"));
+    assert!(acknowledged("A Bc C", "BA") && acknowledged("Ac Bc", "AB"));
+    assert!(!acknowledged("A B", "A") && !acknowledged("A Bc Cc", "BC") && !acknowledged("Ad Bc", "B"));
+    assert_eq!(nodes("A Bc C").to_record(names("BAC")), names("AC"));
+    assert_eq!(nodes("A Bc Cc").to_record(names("BA")), names("BA"));
+}
+
+#[test]
+fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
+    for case in 0..1u32 << 12 {
+        let pick = |bit: u32| -> String {
+            "ABC"
+                .chars()
+                .zip(0..)
+                .filter(|(_, node)| case >> (4 * node + bit) & 1 == 1)
+                .map(|(name, _)| name)
+                .collect()
+        };
+        let (cordoned, down, listed, mut having) = (pick(0), pick(1), pick(2) + "X", pick(3));
+        let flag = |set: &str, name: char, flag| if set.contains(name) { flag } else { "" };
+        let words = ['A', 'B', 'C']
+            .map(|name| format!("{name}{}{}", flag(&cordoned, name, "c"), flag(&down, name, "d")));
+        let nodes = nodes(&words.join(" "));
+        let first = plan(&nodes, &inventory(&nodes, &having), &record(&listed));
+        let mut holders = first.holders.clone();
+        for target in first.targets.iter().take(nodes.missing(&first.confirmed)) {
+            assert!(!down.contains(target) && (!cordoned.contains(target) || cordoned.len() == 3), "{case}");
+            having.push_str(target);
+            holders.push(target.clone());
+        }
+        for name in names("ABCX") {
+            let (is_holder, is_down) = (holders.contains(&name), down.contains(&name));
+            assert!(
+                if is_down {
+                    is_holder == listed.contains(&name)
+                } else {
+                    !is_holder || having.contains(&name)
+                },
+                "{case}"
+            );
+        }
+        let has_source = having.chars().any(|name| !down.contains(name));
+        let has_taker = names("ABC").iter().any(|name| nodes.takes_copies(name));
+        assert_eq!(nodes.missing(&holders) == 0, has_source && has_taker, "{case}");
+        let second = plan(&nodes, &inventory(&nodes, &having), &record(&holders.concat()));
+        assert_eq!((second.holders, second.targets), (holders, Vec::new()), "{case}");
+    }
+}

@@ -1,0 +1,165 @@
+//! What operators are told about copies: images with too few, and the data that only one node has.
+//!
+//! The types are the JSON of the `/skein/v1` responses; the agent and the command line share their wording.
+
+use std::collections::BTreeSet;
+
+use api::kinds::Kind;
+use api::{Object, keys};
+use control::directory;
+use raft_store::{NodeId, View};
+use serde::{Deserialize, Serialize};
+
+use super::plan::{State, plan};
+use super::survey::{Survey, nodes, records};
+
+/// Most names in a one-line summary.
+const NAMES_SHOWN: usize = 5;
+
+/// The references of the images that have too few copies.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ImageHealth {
+    pub lost: Vec<String>,
+    pub unavailable: Vec<String>,
+    pub under_replicated: Vec<String>,
+}
+
+impl ImageHealth {
+    pub(crate) fn of(view: &View, suspects: &BTreeSet<NodeId>) -> ImageHealth {
+        let (nodes, mut health) = (nodes(view, suspects), ImageHealth::default());
+        for (_, record) in records(view) {
+            match nodes.state(&record.holders) {
+                State::Replicated => {}
+                State::UnderReplicated => health.under_replicated.push(record.reference),
+                State::Unavailable => health.unavailable.push(record.reference),
+                State::Lost => health.lost.push(record.reference),
+            }
+        }
+        health
+    }
+
+    /// One line for each kind of problem, with its remedy, and whether the images cannot be used.
+    pub fn notes(&self) -> Vec<(String, bool)> {
+        let kinds = [
+            (&self.lost, State::Lost),
+            (&self.unavailable, State::Unavailable),
+            (&self.under_replicated, State::UnderReplicated),
+        ];
+        let found = kinds.into_iter().filter(|(images, _)| !images.is_empty());
+        found
+            .filter_map(|(images, state)| Some((problem(images, state)?, state != State::UnderReplicated)))
+            .collect()
+    }
+}
+
+/// What is wrong with images in this state, and the remedy.
+pub(super) fn problem(images: &[String], state: State) -> Option<String> {
+    let (what, advice) = match state {
+        State::Replicated => return None,
+        State::UnderReplicated => (
+            "under-replicated",
+            "Only one reachable node has a copy: start, uncordon or add a node, or free disk space on one",
+        ),
+        State::Unavailable => (
+            "unavailable",
+            "Every node with a copy is down: start one ('skein image ls -o wide' lists them), or push, load or pull again",
+        ),
+        State::Lost => (
+            "lost",
+            "No node has a copy: push, load, build or pull again, or remove the name with 'skein rmi'",
+        ),
+    };
+    let mut names = images[..images.len().min(NAMES_SHOWN)].join(", ");
+    if images.len() > NAMES_SHOWN {
+        names +=
+            &format!(" and {} more ('skein cluster status -o json' lists all)", images.len() - NAMES_SHOWN);
+    }
+    let count = if images.len() == 1 { "1 image is".into() } else { format!("{} images are", images.len()) };
+    Some(format!("{count} {what}: {names}. {advice}"))
+}
+
+/// The data that the cluster loses with one node.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LastCopies {
+    /// Images that no other node holds.
+    pub images: Vec<String>,
+    /// Images whose other holders did not answer.
+    pub unconfirmed_images: Vec<String>,
+    /// Volumes on the node: their claim, name and directory.
+    pub volumes: Vec<String>,
+}
+
+impl LastCopies {
+    pub(crate) fn of(survey: &Survey, node: &str) -> LastCopies {
+        let mut last = LastCopies { volumes: volumes(&survey.view, node), ..LastCopies::default() };
+        for (_, record) in &survey.records {
+            let plan = plan(&survey.nodes, &survey.inventory, record);
+            if plan.holders.iter().any(|name| name == node) && plan.confirmed.iter().all(|name| name == node)
+            {
+                let list =
+                    if plan.holders.len() == 1 { &mut last.images } else { &mut last.unconfirmed_images };
+                list.push(record.reference.clone());
+            }
+        }
+        last
+    }
+
+    /// A paragraph for each kind of data, with every name.
+    pub fn warnings(&self, node: &str) -> Vec<String> {
+        let lists = [
+            (
+                &self.images,
+                "has the last copy of these images; without it they are lost until they are pushed, loaded or pulled again",
+            ),
+            (
+                &self.unconfirmed_images,
+                "may have the last copy of these images; their other holders do not answer",
+            ),
+            (
+                &self.volumes,
+                "has the only copy of these volumes; the data stays on its disk, and pods that use them cannot run on another node",
+            ),
+        ];
+        let found = lists.into_iter().filter(|(names, _)| !names.is_empty());
+        found.map(|(names, what)| format!("\"{node}\" {what}:\n  {}", names.join("\n  "))).collect()
+    }
+}
+
+fn volumes(view: &View, node: &str) -> Vec<String> {
+    let Some(kind) = Kind::by_name("PersistentVolume") else { return Vec::new() };
+    let prefix = keys::prefix(kind, None);
+    let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| Object::from_slice(entry.value()).ok());
+    let describe = |volume: Object| {
+        let path = [volume.text("/spec/local/path"), volume.text("/spec/hostPath/path")].concat();
+        match (volume.text("/spec/claimRef/namespace"), volume.text("/spec/claimRef/name")) {
+            (_, "") => format!("{} ({path})", volume.name()),
+            (namespace, claim) => format!("{namespace}/{claim} ({}, {path})", volume.name()),
+        }
+    };
+    all.filter(|volume| directory::machine(volume) == Some(node)).map(describe).collect()
+}
+
+/// The result of one round of copying images off a cordoned node.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DrainProgress {
+    /// Images that were finished in this round.
+    pub copied: usize,
+    /// Images that still need a copy, including those that failed.
+    pub remaining: usize,
+    pub remaining_bytes: u64,
+    pub failures: Vec<CopyFailure>,
+    /// Set if every node is cordoned, so that nothing is copied: the images that only this node has.
+    pub all_cordoned: Option<Vec<String>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CopyFailure {
+    pub image: String,
+    pub reason: String,
+    /// Whether a node that stays has a copy, so that only the second one is missing.
+    pub is_safe: bool,
+}

@@ -1,0 +1,57 @@
+//! Requests about one node below `/skein/v1/nodes`: its data, copying its images away, and its removal.
+
+use api::errors::ApiError;
+use raft_store::View;
+use serde_json::json;
+
+use crate::context::MemberContext;
+use crate::members;
+use crate::members::join::{self, RemoveError};
+use crate::node::images::copies::repair;
+use crate::node::images::copies::report::LastCopies;
+use crate::node::images::copies::survey::{self, Survey};
+use crate::objects::Freshness;
+use crate::server::http::{self, Reply};
+
+/// The data that only this node has. Works from the local state, so also without a quorum.
+pub async fn last_copies(cluster: &MemberContext, name: &str) -> Reply {
+    let current = cluster.store.leader().is_some();
+    let view = if current { cluster.store.linearizable().await } else { None };
+    let mut body = json!({"isCurrent": view.is_some()});
+    let view = view.unwrap_or_else(|| cluster.store.view());
+    check_member(&view, name)?;
+    body["lastCopies"] = json!(LastCopies::of(&Survey::of(cluster, view).await, name));
+    Ok(http::json(200, &body))
+}
+
+/// One round of a drain; the client repeats it until no image remains.
+pub async fn copy_images(cluster: &MemberContext, name: &str) -> Reply {
+    let view = cluster.objects.view(Freshness::Linearizable).await?;
+    check_member(&view, name)?;
+    if survey::nodes(&view, &cluster.suspects()).0.get(name).is_some_and(|node| !node.is_cordoned) {
+        return Err(ApiError::BadRequest(format!(
+            "node \"{name}\" is not cordoned, so it keeps its images: run 'skein node drain {name}'"
+        )));
+    }
+    Ok(http::json(200, &json!(repair::drain(cluster, view, name).await)))
+}
+
+pub async fn remove(cluster: &MemberContext, name: &str, force: bool) -> Reply {
+    match join::remove(cluster, name, force).await {
+        Ok(()) => {}
+        Err(RemoveError::Write(error)) => return Err(crate::objects::write_error(error)),
+        Err(error) => return Err(ApiError::BadRequest(error.to_string())),
+    }
+    // The leader corrects whatever this misses. A node that removed itself can no longer write.
+    if name != cluster.name() {
+        let _ = tokio::time::timeout(crate::timing::REQUEST_DEADLINE, repair::correct_holders(cluster)).await;
+    }
+    Ok(http::json(200, &json!({"removed": name})))
+}
+
+fn check_member(view: &View, name: &str) -> Result<(), ApiError> {
+    match view.get(members::key(name).as_bytes()) {
+        Some(_) => Ok(()),
+        None => Err(ApiError::BadRequest(RemoveError::Unknown(name.into()).to_string())),
+    }
+}

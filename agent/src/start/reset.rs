@@ -1,17 +1,31 @@
-//! Making a machine a stranger again: `skein node reset`.
+//! `skein node reset`: removes skein from this node.
 //!
 //! Decides what is ours: the pods of the runtime, the fabric's kernel state, the data and run directories. The agent must be stopped.
+//! It must not succeed while a container still runs.
 
+mod leaving;
+mod processes;
+
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use netfabric::{Fabric, FabricConfig};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use raft_store::{FileDisk, FileDiskError};
 use runtime::Runtime;
 
 use crate::members::identity;
+use crate::recovery::stores::Stores;
 use crate::server::listen::{self, ListenError};
 use crate::start::config::Config;
+use crate::{clock, timing};
+use processes::PodProcess;
+
+/// How long killed processes may take to exit.
+const KILL_TIMEOUT_MS: u64 = 5_000;
 
 /// Something could not be removed.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +34,14 @@ pub enum ResetError {
         "this machine's agent runs, so nothing was removed; stop the agent first ('systemctl stop skein', if that started it)"
     )]
     AgentRuns,
+    #[error(
+        "containers are running from other directories, so nothing was removed; use the agent's own: --data {} --run {}", data.display(), run.display()
+    )]
+    OtherDirectories { data: PathBuf, run: PathBuf },
+    #[error(
+        "processes of containers are still running ({pids:?}), so the reset is incomplete; reboot, then run it again"
+    )]
+    StillRunning { pids: Vec<i32> },
     #[error(transparent)]
     Claim(ListenError),
     #[error("{0}; stop the agent first")]
@@ -32,25 +54,20 @@ pub enum ResetError {
     File { path: PathBuf, cause: std::io::Error },
 }
 
-/// Removes every trace of skein from this machine, except backups and the data of PersistentVolumes.
-pub async fn reset(config: &Config) -> Result<(), ResetError> {
+/// Warnings about the data that a reset would affect. The agent must be stopped.
+pub async fn preview(config: &Config) -> Result<Vec<String>, ResetError> {
     let _alone = without_agent(config).await?;
-    let settings = runtime::Config {
-        data: config.data.clone(),
-        run: config.run.clone(),
-        cgroup_parent: config.cgroup_parent.clone(),
-        ..runtime::Config::default()
-    };
-    let (runtime, _events) = Runtime::open(settings).await?;
-    for pod in runtime.pods().await {
-        let uid = pod.spec.uid;
-        runtime
-            .remove_pod(&uid)
-            .await
-            .map_err(|error| ResetError::Pod { uid: uid.as_str().into(), why: error.to_string() })?;
-    }
-    runtime.remove_cgroup_parent();
-    drop(runtime);
+    check_directories(config)?;
+    Ok(leaving::check(&config.data, false).await)
+}
+
+/// Removes every trace of skein from this machine, except backups and the data of PersistentVolumes. Warnings about affected data go
+/// to `warn` before anything is removed.
+pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetError> {
+    let _alone = without_agent(config).await?;
+    check_directories(config)?;
+    leaving::check(&config.data, true).await.iter().for_each(|warning| warn(warning));
+    remove_pods(config, warn).await?;
     Fabric::reset(FabricConfig::default()).await?;
     // What is below stays if it is not ours. So do backups, and what PersistentVolumes hold: a machine that joins again finds it.
     let directories = [
@@ -73,6 +90,66 @@ pub async fn reset(config: &Config) -> Result<(), ResetError> {
     }
     remove(&config.run)?;
     Ok(())
+}
+
+/// Refuses directories that are not those of the running containers, or that an agent with another run directory uses.
+fn check_directories(config: &Config) -> Result<(), ResetError> {
+    let log = Stores::below(&config.data).log();
+    if log.is_dir() && matches!(FileDisk::open(&log), Err(FileDiskError::InUse { .. })) {
+        return Err(ResetError::AgentRuns);
+    }
+    match processes::other_directories(&config.data, &config.run) {
+        Some(processes::Directories { data, run }) => Err(ResetError::OtherDirectories { data, run }),
+        None => Ok(()),
+    }
+}
+
+/// Removes the pods under the cgroup parent that they really have, and checks that none of their processes is left.
+async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetError> {
+    let uids = processes::pod_uids(&config.data, &config.run);
+    let given = &config.cgroup_parent;
+    let parent = processes::cgroup_parent(&uids).unwrap_or_else(|| given.clone());
+    if parent != *given {
+        warn(&format!(
+            "containers run below cgroup {parent}, not below {given} (--cgroup-parent): stopping them there"
+        ));
+    }
+    // The runtime knows one parent. Containers have several if the agent's flag was changed while they ran.
+    kill_all(&uids, |process| process.cgroup_parent != parent && !process.is_shim).await?;
+    let settings = runtime::Config {
+        data: config.data.clone(),
+        run: config.run.clone(),
+        cgroup_parent: parent,
+        ..runtime::Config::default()
+    };
+    let (runtime, _events) = Runtime::open(settings).await?;
+    for pod in runtime.pods().await {
+        let uid = pod.spec.uid;
+        let removed = runtime.remove_pod(&uid).await;
+        removed.map_err(|error| ResetError::Pod { uid: uid.as_str().into(), why: error.to_string() })?;
+    }
+    runtime.remove_cgroup_parent();
+    kill_all(&uids, |_| true).await
+}
+
+/// Kills the matching processes of these pods, and waits until they have exited.
+async fn kill_all(uids: &BTreeSet<String>, matches: impl Fn(&PodProcess) -> bool) -> Result<(), ResetError> {
+    let deadline = clock::millis() + KILL_TIMEOUT_MS;
+    loop {
+        let pids: Vec<i32> =
+            processes::of_pods(uids).into_iter().filter(&matches).map(|process| process.pid).collect();
+        if pids.is_empty() {
+            return Ok(());
+        }
+        if clock::millis() > deadline {
+            return Err(ResetError::StillRunning { pids });
+        }
+        for pid in pids {
+            // It may have exited since.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+        tokio::time::sleep(timing::RETRY_PAUSE).await;
+    }
 }
 
 /// Keeps agents from running here. One that is no member holds neither containers nor network, and would live on without its socket.

@@ -6,6 +6,7 @@ mod node;
 use std::io::Read;
 use std::net::SocketAddr;
 
+use agent::copies::ImageHealth;
 use agent::start::parse_address;
 
 use clap::{Args, Subcommand};
@@ -162,7 +163,7 @@ pub enum Cluster {
         #[arg(long, value_name = "FILE")]
         recovery_key: std::path::PathBuf,
     },
-    /// Write the whole state to a file, while the cluster goes on.
+    /// Write the cluster state to a file while the cluster runs. Image data and the contents of volumes are not included.
     Backup {
         /// The file; what stands there is replaced once the backup is whole.
         file: std::path::PathBuf,
@@ -227,7 +228,10 @@ impl Cluster {
                 Ok(())
             }
             Cluster::Restore { file, name, recovery_key } => {
-                print_founded(&state::restore(client, &file, name, recovery_key.as_deref()).await?);
+                let answer = state::restore(client, &file, name, recovery_key.as_deref()).await?;
+                println!("A backup does not contain image data or the contents of volumes.");
+                image_notes(&answer).iter().for_each(|note| output::warn(note));
+                print_founded(&answer);
                 Ok(())
             }
         }
@@ -286,6 +290,9 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     if let Some(note) = status["keyring"]["note"].as_str() {
         println!("Note:      {note}");
     }
+    for note in image_notes(&status) {
+        println!("Note:      {note}");
+    }
     for recovery in status["recoveries"].as_array().into_iter().flatten() {
         println!("Recovered: {}", state::audit(recovery));
     }
@@ -297,6 +304,12 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     println!();
     output::print(&members(&status));
     Ok(())
+}
+
+/// The notes on images with too few copies in a response. Older agents report none.
+fn image_notes(response: &Value) -> Vec<String> {
+    let health: ImageHealth = serde_json::from_value(response["images"].clone()).unwrap_or_default();
+    health.notes().into_iter().map(|(note, _)| note).collect()
 }
 
 fn members(status: &Value) -> String {

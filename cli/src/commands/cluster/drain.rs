@@ -1,11 +1,17 @@
 //! `skein cordon`, `uncordon` and `drain`: emptying a node before maintenance.
 
+use std::time::Duration;
+
+use agent::clock;
+use agent::copies::{CopyFailure, DrainProgress};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use crate::client::Client;
-use crate::commands::{CommandError, words};
+use super::post;
+use crate::client::{Client, ClientError};
+use crate::commands::{CommandError, times, words};
+use crate::output;
 
 /// `skein cordon`, `uncordon` and `drain`, with kubectl's words.
 #[derive(Debug, Args)]
@@ -40,12 +46,24 @@ impl Machines {
 }
 
 #[derive(Debug, Args)]
+pub struct Options {
+    /// Also delete pods that no controller replaces.
+    #[arg(long)]
+    force: bool,
+    /// Give up after this time, for example 90s or 10m; 0 waits forever [default: 30m for copying images, no limit for pods].
+    #[arg(long, value_parser = times::seconds)]
+    timeout: Option<u64>,
+    /// Do not wait until the node's images are copied to other nodes.
+    #[arg(long)]
+    skip_images: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct Drain {
     #[command(flatten)]
     machines: Machines,
-    /// Also pods that nothing replaces: they are gone.
-    #[arg(long)]
-    force: bool,
+    #[command(flatten)]
+    options: Options,
     /// So it is always; taken for kubectl's users.
     #[arg(long, hide = true)]
     ignore_daemonsets: bool,
@@ -57,7 +75,7 @@ pub struct Drain {
 impl Drain {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         for name in self.machines.names() {
-            drain(client, name, self.force).await?;
+            drain(client, name, &self.options).await?;
         }
         Ok(())
     }
@@ -84,13 +102,126 @@ pub(super) async fn pods_of(client: &Client, name: &str) -> Result<Vec<Value>, C
 }
 
 /// Between two looks at pods that are ending.
-const LOOK: std::time::Duration = std::time::Duration::from_millis(300);
+const LOOK: Duration = Duration::from_millis(300);
 /// Seconds after its grace period in which a pod's end is written down.
 const PATIENCE: i64 = 15;
 /// Before a pod is asked again whose disruption budget keeps it.
-const BUDGET_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+const BUDGET_PAUSE: Duration = Duration::from_secs(1);
+/// Seconds that copying images may take without `--timeout`.
+const IMAGE_TIMEOUT: u64 = 30 * 60;
+/// How long failed copies are retried: long enough for a failed node to be noticed and replaced as a target.
+const RETRY_MS: u64 = 10_000;
+/// Pause before failed copies are retried.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) async fn drain(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Result<(), CommandError> {
+    let began = clock::millis();
+    let timed_out = |seconds: u64, what: &str| {
+        CommandError::Usage(format!(
+            "draining \"{name}\" timed out after {seconds} s: {what}. The node stays cordoned: run the command again, with a longer --timeout if needed"
+        ))
+    };
+    let left = |seconds: u64| match seconds {
+        0 => Duration::MAX,
+        _ => Duration::from_secs(seconds).saturating_sub(Duration::from_millis(clock::millis() - began)),
+    };
+    let seconds = options.timeout.unwrap_or(0);
+    let evicted = tokio::time::timeout(left(seconds), evict_pods(client, name, options.force)).await;
+    let moved = evicted.map_err(|_| timed_out(seconds, "pods are still on it"))??;
+    if !options.skip_images {
+        let (seconds, time) = match options.timeout {
+            Some(seconds) => (seconds, left(seconds)),
+            None => (IMAGE_TIMEOUT, Duration::from_secs(IMAGE_TIMEOUT)),
+        };
+        let copied = tokio::time::timeout(time, copy_images(client, name)).await;
+        copied.map_err(|_| timed_out(seconds, "not all of its images are on other nodes yet"))??;
+    }
+    println!(
+        "\"{name}\" is drained: {moved} pods have left it. 'skein node undrain {name}' lets it take part again."
+    );
+    Ok(())
+}
+
+/// Has the agent copy the node's images to nodes that stay. Fails only if an image is on none of them.
+async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
+    let (mut failing_since, mut shown) = (None, 0);
+    loop {
+        let is_last_try = failing_since.is_some_and(|since| clock::millis() - since > RETRY_MS);
+        let progress: DrainProgress = match post(
+            client,
+            &format!("/skein/v1/nodes/{name}/copy-images"),
+            &Value::Null,
+        )
+        .await
+        {
+            Ok(response) => {
+                serde_json::from_value(response).map_err(|error| ClientError::Nonsense(error.to_string()))?
+            }
+            Err(CommandError::Client(error)) if error.code() == Some(404) => {
+                output::warn(
+                    "the agent is older than this command and does not copy images: upgrade it before you remove the node",
+                );
+                return Ok(());
+            }
+            // For example during a leader election.
+            Err(CommandError::Client(error)) if error.code() >= Some(500) && !is_last_try => {
+                failing_since.get_or_insert(clock::millis());
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(images) = progress.all_cordoned.filter(|images| !images.is_empty()) {
+            output::warn(&format!(
+                "every node is cordoned, so no node can take these images, and \"{name}\" keeps their last copy:\n  {}",
+                images.join("\n  ")
+            ));
+        }
+        if progress.copied > 0 {
+            failing_since = None;
+        }
+        if progress.remaining == 0 {
+            if shown + progress.copied > 0 {
+                println!("The images of \"{name}\" are copied to other nodes.");
+            }
+            return Ok(());
+        }
+        if std::mem::replace(&mut shown, progress.remaining) != progress.remaining {
+            let size = api::tables::bytes(i64::try_from(progress.remaining_bytes).unwrap_or(i64::MAX));
+            println!("Copying images to other nodes: {} left ({size})...", progress.remaining);
+        }
+        if progress.copied == 0 {
+            if is_last_try && progress.failures.len() == progress.remaining {
+                return give_up(name, progress.failures);
+            }
+            failing_since.get_or_insert(clock::millis());
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
+    let list = |failures: &[CopyFailure]| -> String {
+        failures.iter().map(|failure| format!("\n  {} ({})", failure.image, failure.reason)).collect()
+    };
+    let (safe, at_risk): (Vec<_>, Vec<_>) = failures.into_iter().partition(|failure| failure.is_safe);
+    if !safe.is_empty() {
+        output::warn(&format!(
+            "only one schedulable node has these images; a second copy failed:{}",
+            list(&safe)
+        ));
+    }
+    if at_risk.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::Usage(format!(
+        "no node could take these images of \"{name}\":{}\nThe node stays cordoned, and removing it now may lose them. Start or uncordon another node or free disk space on one, then drain again; or add --skip-images",
+        list(&at_risk)
+    )))
+}
+
+/// Cordons the node and evicts its pods. Returns how many have left.
+async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, CommandError> {
     let pods = pods_of(client, name).await?;
     let text = |pod: &Value, field: &str| pod["metadata"][field].as_str().unwrap_or("").to_string();
     let ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
@@ -138,10 +269,7 @@ pub(super) async fn drain(client: &Client, name: &str, force: bool) -> Result<()
         }
     }
     wait_until_left(client, name).await?;
-    println!(
-        "\"{name}\" is drained: {moved} pods have left it. 'skein node undrain {name}' lets it take part again."
-    );
-    Ok(())
+    Ok(moved)
 }
 
 /// Waits for pods to end, each for its own time, and a little longer.
@@ -152,7 +280,7 @@ async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError
         left.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
         let ends = left.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
         let Some(last) = ends.max().map(|last: jiff::Timestamp| last.as_second()) else { return Ok(()) };
-        if ::agent::clock::wall().as_second() > last + PATIENCE {
+        if clock::wall().as_second() > last + PATIENCE {
             let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
             return Err(CommandError::Usage(format!(
                 "{} should have ended on {name} and did not: 'skein node ls' shows whether its agent answers",

@@ -1,12 +1,14 @@
 //! `skein node`: listing, removing, draining and resetting nodes.
 
+use agent::copies::LastCopies;
+use agent::start::reset::{self, ResetError};
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::drain::{drain, mark, pods_of};
-use super::{members, post};
-use crate::client::{Client, escape};
+use super::drain::{Options, drain, mark, pods_of};
+use super::{image_notes, members, post};
+use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::output;
 
@@ -27,14 +29,13 @@ pub enum Node {
         #[arg(long)]
         force: bool,
     },
-    /// Empty a machine before work on it: nothing new is placed there, its pods are replaced elsewhere, its vote moves if
-    /// another machine can take it.
+    /// Empty a node for maintenance: cordon it, evict its pods, copy its images to other nodes, and move its vote if another node
+    /// can take it.
     Drain {
         /// The member's name.
         name: String,
-        /// Also pods that nothing replaces: they are gone.
-        #[arg(long)]
-        force: bool,
+        #[command(flatten)]
+        options: Options,
     },
     /// Let a drained machine take part again.
     Undrain {
@@ -54,10 +55,10 @@ pub enum Node {
         /// Where it kept what a boot forgets.
         #[arg(long, default_value = "/run/skein")]
         run: std::path::PathBuf,
-        /// Parent of all containers' cgroups.
+        /// Parent of all containers' cgroups. Running containers are found under any parent.
         #[arg(long, default_value = "/skein")]
         cgroup_parent: String,
-        /// Really do it.
+        /// Reset the node. Without it, only list the images and volumes whose last copy is here.
         #[arg(long)]
         yes: bool,
     },
@@ -68,7 +69,7 @@ impl Node {
         match self {
             Node::Ls => output::print(&members(&client.get("/skein/v1/cluster").await?)),
             Node::Rm { name, force } => remove(client, &name, force).await?,
-            Node::Drain { name, force } => drain(client, &name, force).await?,
+            Node::Drain { name, options } => drain(client, &name, &options).await?,
             Node::Undrain { name } => {
                 mark(client, &name, false).await?;
                 println!("\"{name}\" takes part again.");
@@ -82,37 +83,75 @@ impl Node {
                     if was_on { "Replacing goes on." } else { "Nothing was held back: the brake is not on." }
                 );
             }
-            Node::Reset { yes: false, .. } => {
-                return Err(CommandError::Usage("this removes all containers, images and emptyDir volumes from this machine, its membership, and its copies of the cluster's state, older ones among them. Where no other machine votes, that is all there is: 'skein cluster backup FILE' first. Then add --yes".into()));
-            }
-            Node::Reset { data, run, cgroup_parent, .. } => {
-                ::agent::start::reset::reset(&::agent::Config {
-                    data,
-                    run,
-                    cgroup_parent,
-                    ..::agent::Config::default()
-                })
-                .await
-                .map_err(|error| CommandError::Usage(error.to_string()))?;
-                println!("This machine is a stranger again.");
+            Node::Reset { data, run, cgroup_parent, yes } => {
+                let config = agent::Config { data, run, cgroup_parent, ..agent::Config::default() };
+                if !yes {
+                    preview_reset(&config).await.iter().for_each(|warning| output::warn(warning));
+                    return Err(CommandError::Usage("this removes all containers, images and emptyDir volumes from this machine, its membership, and its copies of the cluster's state, older ones among them. Where no other machine votes, that is all there is: 'skein cluster backup FILE' first. Then add --yes".into()));
+                }
+                reset::reset(&config, output::warn)
+                    .await
+                    .map_err(|error| CommandError::Usage(error.to_string()))?;
+                println!("Node reset complete.");
             }
         }
         Ok(())
     }
 }
 
+/// Warnings about the data that a reset would affect: from the agent if it runs, otherwise from its files.
+async fn preview_reset(config: &agent::Config) -> Vec<String> {
+    let client = Client { socket: config.socket() };
+    match reset::preview(config).await {
+        Ok(warnings) => warnings,
+        Err(ResetError::AgentRuns) => match client.get("/skein/v1/cluster").await {
+            Ok(status) => last_copies(&client, status["node"].as_str().unwrap_or("")).await,
+            Err(error) => vec![unchecked(&error)],
+        },
+        Err(error) => vec![unchecked(&error)],
+    }
+}
+
+/// Warnings about the images and volumes that only this node has.
+async fn last_copies(client: &Client, name: &str) -> Vec<String> {
+    let response = match client.get(&format!("/skein/v1/nodes/{}/last-copies", escape(name))).await {
+        Ok(response) => response,
+        // There is no such member.
+        Err(ClientError::Api { code: 400, .. }) => return Vec::new(),
+        Err(ClientError::Api { code: 404, .. }) => {
+            return vec![unchecked(&"the agent is older than this command")];
+        }
+        Err(error) => return vec![unchecked(&error)],
+    };
+    let last: LastCopies = serde_json::from_value(response["lastCopies"].clone()).unwrap_or_default();
+    let mut warnings = last.warnings(name);
+    if response["isCurrent"] != true {
+        warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
+    }
+    warnings
+}
+
+fn unchecked(why: &dyn std::fmt::Display) -> String {
+    format!("could not check for the last copies of images and volumes: {why}")
+}
+
 async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
-    // Read first: the pods may be deleted as soon as the node is.
-    let pods = pods_of(client, name).await.unwrap_or_default();
+    client.get("/version").await?;
+    // Both are read first: the node's records go with it.
+    let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name));
+    warnings.iter().for_each(|warning| output::warn(warning));
     let path = format!("/skein/v1/nodes/{name}?force={force}");
     client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
     println!(
         "\"{name}\" is no longer a member. Join tokens that were printed before do not work any more: 'skein token create' prints another."
     );
-    if pods.iter().any(runs_at_most_once) {
+    if pods.unwrap_or_default().iter().any(runs_at_most_once) {
         println!(
             "Note: \"{name}\" still has pods of StatefulSets or Jobs. Pods that must run at most once are replaced only after their lease has expired (about 13 s)."
         );
+    }
+    for note in image_notes(&client.get("/skein/v1/cluster").await.unwrap_or_default()) {
+        println!("Note: {note}");
     }
     Ok(())
 }

@@ -1,17 +1,23 @@
-//! `skein init`, `join`, `token`, `cluster`, `node`: the machines.
+//! `skein init`, `join`, `token` and `cluster`. The commands for single nodes are in [`node`] and [`drain`].
+
+mod drain;
+mod node;
 
 use std::io::Read;
 use std::net::SocketAddr;
 
+use agent::copies::ImageHealth;
 use agent::start::parse_address;
 
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{CommandError, state, words};
+use super::{CommandError, state};
 use crate::client::Client;
 use crate::output;
+pub use drain::{Drain, Machines};
+pub use node::Node;
 
 const NEXT: &str = "Next, on any member:
 
@@ -157,7 +163,7 @@ pub enum Cluster {
         #[arg(long, value_name = "FILE")]
         recovery_key: std::path::PathBuf,
     },
-    /// Write the whole state to a file, while the cluster goes on.
+    /// Write the cluster state to a file while the cluster runs. Image data and the contents of volumes are not included.
     Backup {
         /// The file; what stands there is replaced once the backup is whole.
         file: std::path::PathBuf,
@@ -222,7 +228,10 @@ impl Cluster {
                 Ok(())
             }
             Cluster::Restore { file, name, recovery_key } => {
-                print_founded(&state::restore(client, &file, name, recovery_key.as_deref()).await?);
+                let answer = state::restore(client, &file, name, recovery_key.as_deref()).await?;
+                println!("A backup does not contain image data or the contents of volumes.");
+                image_notes(&answer).iter().for_each(|note| output::warn(note));
+                print_founded(&answer);
                 Ok(())
             }
         }
@@ -281,6 +290,9 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     if let Some(note) = status["keyring"]["note"].as_str() {
         println!("Note:      {note}");
     }
+    for note in image_notes(&status) {
+        println!("Note:      {note}");
+    }
     for recovery in status["recoveries"].as_array().into_iter().flatten() {
         println!("Recovered: {}", state::audit(recovery));
     }
@@ -292,6 +304,12 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     println!();
     output::print(&members(&status));
     Ok(())
+}
+
+/// The notes on images with too few copies in a response. Older agents report none.
+fn image_notes(response: &Value) -> Vec<String> {
+    let health: ImageHealth = serde_json::from_value(response["images"].clone()).unwrap_or_default();
+    health.notes().into_iter().map(|(note, _)| note).collect()
 }
 
 fn members(status: &Value) -> String {
@@ -308,251 +326,4 @@ fn members(status: &Value) -> String {
         })
         .collect();
     output::layout(&headers, &rows)
-}
-
-#[derive(Debug, Subcommand)]
-pub enum Node {
-    /// List the members with their state and role.
-    Ls,
-    /// Take a machine that will not come back off the member list; its key is refused from then on.
-    Rm {
-        /// The member's name.
-        name: String,
-        /// Also a machine that is alive.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Empty a machine before work on it: nothing new is placed there, its pods are replaced elsewhere, its vote moves if
-    /// another machine can take it.
-    Drain {
-        /// The member's name.
-        name: String,
-        /// Also pods that nothing replaces: they are gone.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Let a drained machine take part again.
-    Undrain {
-        /// The member's name.
-        name: String,
-    },
-    /// Say that the machines that are written down as dead are dead: replacing of pods goes on at once.
-    ConfirmDead,
-    /// Remove every trace of skein from this machine, except its backups and the data of PersistentVolumes; its agent must be stopped.
-    Reset {
-        /// Where the agent kept everything.
-        #[arg(long, default_value = "/var/lib/skein")]
-        data: std::path::PathBuf,
-        /// Where it kept what a boot forgets.
-        #[arg(long, default_value = "/run/skein")]
-        run: std::path::PathBuf,
-        /// Parent of all containers' cgroups.
-        #[arg(long, default_value = "/skein")]
-        cgroup_parent: String,
-        /// Really do it.
-        #[arg(long)]
-        yes: bool,
-    },
-}
-
-impl Node {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        match self {
-            Node::Ls => output::print(&members(&client.get("/skein/v1/cluster").await?)),
-            Node::Rm { name, force } => {
-                let path = format!("/skein/v1/nodes/{name}?force={force}");
-                client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
-                println!(
-                    "\"{name}\" is no longer a member. Join tokens that were printed before do not work any more: 'skein token create' prints another."
-                );
-            }
-            Node::Drain { name, force } => drain(client, &name, force).await?,
-            Node::Undrain { name } => {
-                mark(client, &name, false).await?;
-                println!("\"{name}\" takes part again.");
-            }
-            Node::ConfirmDead => {
-                let answer = post(client, "/skein/v1/nodes/confirm-dead", &Value::Null).await?;
-                let was_on = answer["brakeWasOn"] == true;
-                println!(
-                    "{}",
-                    if was_on { "Replacing goes on." } else { "Nothing was held back: the brake is not on." }
-                );
-            }
-            Node::Reset { yes: false, .. } => {
-                return Err(CommandError::Usage("this removes all containers, images and emptyDir volumes from this machine, its membership, and its copies of the cluster's state, older ones among them. Where no other machine votes, that is all there is: 'skein cluster backup FILE' first. Then add --yes".into()));
-            }
-            Node::Reset { data, run, cgroup_parent, .. } => {
-                ::agent::start::reset::reset(&::agent::Config {
-                    data,
-                    run,
-                    cgroup_parent,
-                    ..::agent::Config::default()
-                })
-                .await
-                .map_err(|error| CommandError::Usage(error.to_string()))?;
-                println!("This machine is a stranger again.");
-            }
-        }
-        Ok(())
-    }
-}
-
-/// `skein cordon`, `uncordon` and `drain`, with kubectl's words.
-#[derive(Debug, Args)]
-pub struct Machines {
-    /// Their names; node/NAME does as well.
-    #[arg(required = true)]
-    names: Vec<String>,
-}
-
-impl Machines {
-    fn names(&self) -> impl Iterator<Item = &str> {
-        self.names.iter().map(|name| name.strip_prefix("node/").unwrap_or(name))
-    }
-
-    pub async fn cordon(self, client: &Client) -> Result<(), CommandError> {
-        for name in self.names() {
-            let patch = json!({"spec": {"unschedulable": true}}).to_string().into_bytes();
-            let path = words::path(words::kind("node")?, "", name);
-            client.ask(Method::PATCH, &path, "application/merge-patch+json", patch).await?;
-            println!("node/{name} cordoned");
-        }
-        Ok(())
-    }
-
-    pub async fn uncordon(self, client: &Client) -> Result<(), CommandError> {
-        for name in self.names() {
-            mark(client, name, false).await?;
-            println!("node/{name} uncordoned");
-        }
-        Ok(())
-    }
-}
-
-#[derive(Debug, Args)]
-pub struct Drain {
-    #[command(flatten)]
-    machines: Machines,
-    /// Also pods that nothing replaces: they are gone.
-    #[arg(long)]
-    force: bool,
-    /// So it is always; taken for kubectl's users.
-    #[arg(long, hide = true)]
-    ignore_daemonsets: bool,
-    /// The same.
-    #[arg(long, hide = true, alias = "delete-local-data")]
-    delete_emptydir_data: bool,
-}
-
-impl Drain {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        for name in self.machines.names() {
-            drain(client, name, self.force).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Marks a node as being drained, or no longer.
-async fn mark(client: &Client, name: &str, drained: bool) -> Result<(), CommandError> {
-    let patch = json!({
-        "metadata": {"annotations": {"skein.dev/drain": if drained { json!("true") } else { Value::Null }}},
-        "spec": {"unschedulable": if drained { json!(true) } else { Value::Null }},
-    });
-    let path = format!("/api/v1/nodes/{name}");
-    client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.to_string().into_bytes()).await?;
-    Ok(())
-}
-
-/// The pods of a node, without those of DaemonSets: these belong to their machine, and would come back.
-async fn pods_of(client: &Client, name: &str) -> Result<Vec<Value>, CommandError> {
-    let list = client.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}")).await?;
-    let mut pods = list["items"].as_array().cloned().unwrap_or_default();
-    let belongs = |owner: &Value| owner["controller"] == true && owner["kind"] == "DaemonSet";
-    pods.retain(|pod| !pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(belongs));
-    Ok(pods)
-}
-
-/// Between two looks at pods that are ending.
-const LOOK: std::time::Duration = std::time::Duration::from_millis(300);
-/// Seconds after its grace period in which a pod's end is written down.
-const PATIENCE: i64 = 15;
-/// Before a pod is asked again whose disruption budget keeps it.
-const BUDGET_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
-
-async fn drain(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
-    let pods = pods_of(client, name).await?;
-    let text = |pod: &Value, field: &str| pod["metadata"][field].as_str().unwrap_or("").to_string();
-    let ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-    let owned =
-        |pod: &Value| pod["metadata"]["ownerReferences"].as_array().is_some_and(|list| !list.is_empty());
-    let alone: Vec<String> = pods
-        .iter()
-        .filter(|pod| !owned(pod) && !ended(pod))
-        .map(|pod| format!("{}/{}", text(pod, "namespace"), text(pod, "name")))
-        .collect();
-    if !alone.is_empty() && !force {
-        return Err(CommandError::Usage(format!(
-            "nothing would replace these pods: {}; delete them, or add --force",
-            alone.join(", ")
-        )));
-    }
-    mark(client, name, true).await?;
-    // What was bound to it until then is in the list that is read after the mark.
-    let mut moved = 0;
-    let mut waits = false;
-    for pod in pods_of(client, name).await?.iter().filter(|pod| !ended(pod)) {
-        let path = format!("/api/v1/namespaces/{}/pods/{}", text(pod, "namespace"), text(pod, "name"));
-        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction"}).to_string().into_bytes();
-        let place = format!("{path}/eviction");
-        let evict = || client.ask(Method::POST, &place, "application/json", eviction.clone());
-        let mut answer = evict().await;
-        while let Err(error) = &answer
-            && error.code() == Some(429)
-        {
-            if !std::mem::replace(&mut waits, true) {
-                println!("Waiting for disruption budgets ('skein get poddisruptionbudgets -A'): {error}");
-            }
-            tokio::time::sleep(BUDGET_PAUSE).await;
-            answer = evict().await;
-        }
-        // Also of an agent that is older than this command and knows no evictions.
-        if answer.as_ref().is_err_and(|error| error.code() == Some(404)) {
-            answer = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
-        }
-        match answer {
-            Ok(_) => moved += 1,
-            // Somebody else was faster: it is gone.
-            Err(error) if error.code() == Some(404) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    wait_until_left(client, name).await?;
-    println!(
-        "\"{name}\" is drained: {moved} pods have left it. 'skein node undrain {name}' lets it take part again."
-    );
-    Ok(())
-}
-
-/// Waits for pods to end, each for its own time, and a little longer.
-async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError> {
-    let mut told = false;
-    loop {
-        let mut left = pods_of(client, name).await?;
-        left.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
-        let ends = left.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
-        let Some(last) = ends.max().map(|last: jiff::Timestamp| last.as_second()) else { return Ok(()) };
-        if ::agent::clock::wall().as_second() > last + PATIENCE {
-            let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
-            return Err(CommandError::Usage(format!(
-                "{} should have ended on {name} and did not: 'skein node ls' shows whether its agent answers",
-                names.join(", ")
-            )));
-        }
-        if !std::mem::replace(&mut told, true) {
-            println!("Waiting for {} pods to end...", left.len());
-        }
-        tokio::time::sleep(LOOK).await;
-    }
 }

@@ -1,0 +1,216 @@
+//! `skein node`: listing, removing, draining and resetting nodes.
+
+use agent::copies::LastCopies;
+use agent::start::reset::{self, ResetError};
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::drain::{Options, drain, mark, pods_of};
+use super::{image_notes, members, post};
+use crate::client::{Client, ClientError, escape};
+use crate::commands::CommandError;
+use crate::output;
+
+/// The taint with which Kubernetes marks a node that is known to be powered off.
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+/// Attempts to update a Node that the leader updates too.
+const ATTEMPTS: usize = 5;
+
+#[derive(Debug, Subcommand)]
+pub enum Node {
+    /// List the members with their state and role.
+    Ls,
+    /// Take a machine that will not come back off the member list; its key is refused from then on.
+    Rm {
+        /// The member's name.
+        name: String,
+        /// Also a machine that is alive.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Empty a node for maintenance: cordon it, evict its pods, copy its images to other nodes, and move its vote if another node
+    /// can take it.
+    Drain {
+        /// The member's name.
+        name: String,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Let a drained machine take part again.
+    Undrain {
+        /// The member's name.
+        name: String,
+    },
+    /// Confirm that an unreachable node is powered off, so that its pods are replaced now
+    ConfirmDead {
+        /// The node's name. Without it, end the pause on replacing pods that follows many node failures at once.
+        name: Option<String>,
+    },
+    /// Remove every trace of skein from this machine, except its backups and the data of PersistentVolumes; its agent must be stopped.
+    Reset {
+        /// Where the agent kept everything.
+        #[arg(long, default_value = "/var/lib/skein")]
+        data: std::path::PathBuf,
+        /// Where it kept what a boot forgets.
+        #[arg(long, default_value = "/run/skein")]
+        run: std::path::PathBuf,
+        /// Parent of all containers' cgroups. Running containers are found under any parent.
+        #[arg(long, default_value = "/skein")]
+        cgroup_parent: String,
+        /// Reset the node. Without it, only list the images and volumes whose last copy is here.
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+impl Node {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            Node::Ls => output::print(&members(&client.get("/skein/v1/cluster").await?)),
+            Node::Rm { name, force } => remove(client, &name, force).await?,
+            Node::Drain { name, options } => drain(client, &name, &options).await?,
+            Node::Undrain { name } => {
+                mark(client, &name, false).await?;
+                println!("\"{name}\" takes part again.");
+            }
+            Node::ConfirmDead { name: Some(name) } => confirm_dead(client, &name).await?,
+            Node::ConfirmDead { name: None } => {
+                let answer = post(client, "/skein/v1/nodes/confirm-dead", &Value::Null).await?;
+                let was_on = answer["brakeWasOn"] == true;
+                println!(
+                    "{}",
+                    if was_on { "Replacing goes on." } else { "Nothing was held back: the brake is not on." }
+                );
+            }
+            Node::Reset { data, run, cgroup_parent, yes } => {
+                let config = agent::Config { data, run, cgroup_parent, ..agent::Config::default() };
+                if !yes {
+                    preview_reset(&config).await.iter().for_each(|warning| output::warn(warning));
+                    return Err(CommandError::Usage("this removes all containers, images and emptyDir volumes from this machine, its membership, and its copies of the cluster's state, older ones among them. Where no other machine votes, that is all there is: 'skein cluster backup FILE' first. Then add --yes".into()));
+                }
+                reset::reset(&config, output::warn)
+                    .await
+                    .map_err(|error| CommandError::Usage(error.to_string()))?;
+                println!("Node reset complete.");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Warnings about the data that a reset would affect: from the agent if it runs, otherwise from its files.
+async fn preview_reset(config: &agent::Config) -> Vec<String> {
+    let client = Client { socket: config.socket() };
+    match reset::preview(config).await {
+        Ok(warnings) => warnings,
+        Err(ResetError::AgentRuns) => match client.get("/skein/v1/cluster").await {
+            Ok(status) => last_copies(&client, status["node"].as_str().unwrap_or("")).await,
+            Err(error) => vec![unchecked(&error)],
+        },
+        Err(error) => vec![unchecked(&error)],
+    }
+}
+
+/// Warnings about the images and volumes that only this node has.
+async fn last_copies(client: &Client, name: &str) -> Vec<String> {
+    let response = match client.get(&format!("/skein/v1/nodes/{}/last-copies", escape(name))).await {
+        Ok(response) => response,
+        // There is no such member.
+        Err(ClientError::Api { code: 400, .. }) => return Vec::new(),
+        Err(ClientError::Api { code: 404, .. }) => {
+            return vec![unchecked(&"the agent is older than this command")];
+        }
+        Err(error) => return vec![unchecked(&error)],
+    };
+    let last: LastCopies = serde_json::from_value(response["lastCopies"].clone()).unwrap_or_default();
+    let mut warnings = last.warnings(name);
+    if response["isCurrent"] != true {
+        warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
+    }
+    warnings
+}
+
+fn unchecked(why: &dyn std::fmt::Display) -> String {
+    format!("could not check for the last copies of images and volumes: {why}")
+}
+
+async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+    client.get("/version").await?;
+    // Both are read first: the node's records go with it.
+    let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name));
+    warnings.iter().for_each(|warning| output::warn(warning));
+    let path = format!("/skein/v1/nodes/{name}?force={force}");
+    client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
+    println!(
+        "\"{name}\" is no longer a member. Join tokens that were printed before do not work any more: 'skein token create' prints another."
+    );
+    if pods.unwrap_or_default().iter().any(runs_at_most_once) {
+        println!(
+            "Note: \"{name}\" still has pods of StatefulSets or Jobs. Pods that must run at most once are replaced only after their lease has expired (about 13 s)."
+        );
+    }
+    for note in image_notes(&client.get("/skein/v1/cluster").await.unwrap_or_default()) {
+        println!("Note: {note}");
+    }
+    Ok(())
+}
+
+/// Whether this is an unfinished pod of a StatefulSet or a Job.
+fn runs_at_most_once(pod: &Value) -> bool {
+    let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+    !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+        && owners.any(|owner| matches!(owner["kind"].as_str(), Some("StatefulSet" | "Job")))
+}
+
+async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
+    let path = format!("/api/v1/nodes/{}", escape(name));
+    for _ in 0..ATTEMPTS {
+        let node = client.get(&path).await?;
+        let Some(taints) = out_of_service_taints(&node) else {
+            return Err(CommandError::Usage(format!(
+                "node \"{name}\" is not unreachable (its Ready condition is not Unknown), so it cannot be confirmed dead: power it off and wait until 'skein node ls' shows it as dead, or move its pods with 'skein node drain {name}'"
+            )));
+        };
+        // With the resource version, the patch fails if the node has returned in the meantime.
+        let version = &node["metadata"]["resourceVersion"];
+        let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}}).to_string();
+        match client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.into_bytes()).await {
+            Err(error) if error.code() == Some(409) => continue,
+            written => written?,
+        };
+        println!("\"{name}\" is confirmed dead: its pods are replaced now.");
+        return Ok(());
+    }
+    Err(CommandError::Usage(format!("node \"{name}\" keeps changing: try again")))
+}
+
+/// The node's taints including the out-of-service taint, or `None` if the node is not unreachable.
+fn out_of_service_taints(node: &Value) -> Option<Vec<Value>> {
+    let conditions = node["status"]["conditions"].as_array()?;
+    conditions.iter().find(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")?;
+    let mut taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
+    if !taints.iter().any(|taint| taint["key"] == OUT_OF_SERVICE && taint["effect"] == "NoExecute") {
+        taints.push(json!({"key": OUT_OF_SERVICE, "value": "confirmed-dead", "effect": "NoExecute"}));
+    }
+    Some(taints)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unreachable_node_is_tainted_and_only_once() {
+        let node = |ready: &str, taints: &[Value]| json!({"spec": {"taints": taints}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        assert_eq!(out_of_service_taints(&node("True", &[])), None);
+        assert_eq!(out_of_service_taints(&node("False", &[])), None);
+        let other = json!({"key": "other", "effect": "NoSchedule"});
+        let taints = out_of_service_taints(&node("Unknown", std::slice::from_ref(&other))).unwrap();
+        assert_eq!(
+            taints,
+            [other, json!({"key": OUT_OF_SERVICE, "value": "confirmed-dead", "effect": "NoExecute"})]
+        );
+        assert_eq!(out_of_service_taints(&node("Unknown", &taints)), Some(taints));
+    }
+}

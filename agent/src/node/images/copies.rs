@@ -31,7 +31,6 @@ use crate::context::MemberContext;
 use crate::mesh::wire::{self, Request, Response};
 use crate::mesh::{Class, MeshError};
 use crate::store::TransactionBuilder;
-pub use repair::repair;
 use repair::{is_placed, place};
 
 /// Blobs of one image that come at a time.

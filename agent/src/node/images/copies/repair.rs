@@ -212,7 +212,7 @@ async fn correct(cluster: &MemberContext, survey: &Survey) -> bool {
 }
 
 /// One pass of the leader: corrects the holder lists, then makes the missing copies. False if something should be retried.
-pub async fn repair(cluster: &MemberContext) -> bool {
+async fn repair(cluster: &MemberContext) -> bool {
     let mut survey = Survey::of(cluster, cluster.store.view()).await;
     let mut is_done = correct(cluster, &survey).await;
     let needs_copy =

@@ -294,7 +294,7 @@ pub async fn keep_and_record(
 }
 
 /// Whether the record says that no node has the image.
-pub(super) fn is_lost(image: &Object) -> bool {
+pub fn is_lost(image: &Object) -> bool {
     image.list("/status/holders").is_empty()
 }
 

@@ -298,10 +298,10 @@ mod tests {
             keys::object(super::super::pods(), "default", "p"),
             pod.to_string().into_bytes(),
         )]);
-        assert_eq!(surplus(&view, &[running("new")]), None);
-        assert_eq!(surplus(&view, &[running("new"), running("old")]), Some("default/p".into()));
+        assert!(!is_orphan(&view, &running("new")));
+        assert!(is_orphan(&view, &running("old")));
         let ended = PodState { containers: Vec::new(), ..running("old") };
-        assert_eq!(surplus(&view, &[ended]), None);
+        assert!(!is_orphan(&view, &ended));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use tokio::task::{JoinError, JoinHandle};
 use super::{ActError, PodTask};
 use crate::clock;
 use crate::node::disks::pinned::digest_reference;
+use crate::node::images::copies::is_lost;
 use crate::node::images::pulls::Wish;
 use crate::node::images::{ImageError, find, is_homemade, named};
 use crate::node::worker::{pods, status};
@@ -133,7 +134,9 @@ impl PodTask {
         policy: &str,
     ) -> Result<Digest, ImageError> {
         let known = find(&self.cluster.store.view(), reference);
-        if let Some(known) = known.as_ref().filter(|known| policy != "Always" || is_homemade(known)) {
+        // An image that the cluster has lost is pulled again.
+        let is_present = |known: &Object| policy == "Never" || (policy != "Always" && !is_lost(known));
+        if let Some(known) = known.as_ref().filter(|known| is_present(known) || is_homemade(known)) {
             // The state may show the image before its pull has ended.
             if let Some(pull) = self.pulling.running.remove(reference) {
                 self.tell_pulled(pod, &pull, known);

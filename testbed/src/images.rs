@@ -6,6 +6,7 @@
 mod archive;
 mod layer;
 mod mirror;
+mod postgres;
 mod root;
 
 use std::fs::{self, File};
@@ -22,6 +23,7 @@ use archive::Image;
 use layer::{Entry, Layer};
 
 pub use mirror::MirrorError;
+pub use postgres::postgres;
 
 const SUITE: &str = "bookworm";
 const PACKAGES: &str = "nginx-light,redis-server";

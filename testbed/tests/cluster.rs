@@ -71,6 +71,8 @@ mod partitions;
 mod policies;
 #[path = "cluster/ports.rs"]
 mod ports;
+#[path = "cluster/postgres.rs"]
+mod postgres;
 #[path = "cluster/probes.rs"]
 mod probes;
 #[path = "cluster/pulls.rs"]

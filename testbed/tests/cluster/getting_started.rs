@@ -90,7 +90,7 @@ impl Step {
 }
 
 /// The testbed cannot reach Docker Hub, so the image that the guide pulls is loaded from an archive.
-fn load_busybox(world: &World) {
+pub fn load_busybox(world: &World) {
     let archive = small_image::archive_of(&small_image::layer().unwrap(), "docker.io/library/busybox:1.37");
     world.host(0).command(["skein", "load"]).stdin(archive.unwrap()).ok().unwrap();
 }

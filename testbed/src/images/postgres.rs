@@ -1,0 +1,30 @@
+//! Builds an image of Debian's unmodified PostgreSQL, named `postgres:15`, for tests that need a real database.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use super::archive::{self, Image};
+use super::layer::{self, Layer};
+use super::{ImageError, SUITE, at, mirror, root};
+
+/// The image's archive in the cache, which is built first if it is missing.
+pub fn postgres(cache: &Path) -> Result<PathBuf, ImageError> {
+    let directory = cache.join("images").join(format!("postgres-{SUITE}"));
+    let (file, layer_file) = (directory.join("postgres.tar"), directory.join("root.layer"));
+    if file.exists() {
+        return Ok(file);
+    }
+    fs::create_dir_all(&directory).map_err(|e| at(&directory, e))?;
+    let mirror = mirror::of_this_machine(SUITE)?;
+    let base = root::with_debian(&directory.join("root"), SUITE, "postgresql-15", &mirror, |root| {
+        let entries = layer::entries(root).map_err(|e| at(root, e))?;
+        Layer::write(&layer_file, &entries).map_err(|e| at(&layer_file, e))
+    })?;
+    let config = json!({"Env": ["PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "StopSignal": "SIGINT"});
+    let image = Image { name: "docker.io/library/postgres:15", files: Vec::new(), config };
+    archive::write(&file, &image, &[&base]).map_err(|e| at(&file, e))?;
+    fs::remove_file(&layer_file).map_err(|e| at(&layer_file, e))?;
+    Ok(file)
+}

@@ -4,12 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
+use testbed::small_image;
 
+use crate::services::sh;
 use crate::world::World;
 
-const RELEASES: [&str; 1] = ["1b41fc6"];
-/// Of the cluster that was backed up.
-const RECOVERY_KEY: &str = "skein-recovery1.b16b2cdc2903f2be834b324de71b77e18cfe6ab05bce768bcf272276f0f88387";
 
 fn files(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release)
@@ -47,10 +46,9 @@ fn shows_all(world: &World, release: &str) {
     }
 }
 
-#[test]
-fn the_stores_of_every_release_open_and_their_cluster_goes_on() {
-    for release in RELEASES {
-        let world = World::untouched(3, "released");
+/// Starts three agents on a release's data directories.
+fn open_stores(release: &str) -> World {
+        let world = World::untouched(3, &format!("released-{release}"));
         for host in world.bed.hosts() {
             let (inside, place) = (format!("{}/data", host.name()), host.data_path());
             let args = ["--strip-components=2", "-C", place.to_str().unwrap(), "-x", &inside, "-Jf"];
@@ -66,19 +64,72 @@ fn the_stores_of_every_release_open_and_their_cluster_goes_on() {
         world.until("the cluster is raised", || {
             world.status(0).is_some_and(|status| status["version"]["cluster"] == newest)
         });
-        world.run(1, &["skein", "scale", "deployment/redis", "--replicas", "2"]);
-        assert_eq!(world.get(0, "deployment", "redis")["spec"]["replicas"], 2, "it takes writes");
-    }
+    world
 }
 
-#[test]
-fn the_backups_of_every_release_are_restored() {
-    for release in RELEASES {
-        let world = World::bare(1, "old-backup");
+fn restore_backup(release: &str, recovery_key: &str) -> World {
+        let world = World::bare(1, &format!("backup-{release}"));
         let backup = unpack("xz", &["-dc"], &files(release).join("cluster.skein-backup.xz"));
         std::fs::write(world.host(0).srv_path().join("state"), backup).unwrap();
         let restore = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
-        world.host(0).command(restore).stdin(RECOVERY_KEY).ok().unwrap();
+        world.host(0).command(restore).stdin(recovery_key).ok().unwrap();
         shows_all(&world, release);
-    }
+    world
+}
+
+#[test]
+fn the_stores_of_1b41fc6_open_and_accept_writes() {
+    let world = open_stores("1b41fc6");
+    world.run(1, &["skein", "scale", "deployment/redis", "--replicas", "2"]);
+    assert_eq!(world.get(0, "deployment", "redis")["spec"]["replicas"], 2);
+}
+
+#[test]
+fn the_backup_of_1b41fc6_is_restored() {
+    restore_backup("1b41fc6", "skein-recovery1.b16b2cdc2903f2be834b324de71b77e18cfe6ab05bce768bcf272276f0f88387");
+}
+
+#[test]
+fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container() {
+    let world = &open_stores("ab0409d");
+    // Through the node that has no copy of the image.
+    jane_logs_in(world, 1);
+    let pull = "skopeo --insecure-policy copy -q --src-creds jane:example-password docker://registry.skein:5000/jane/note:1";
+    let layer = "ca4bbc5671f5bd004a2ea051efccfd2ec35a365197d4e1e15c58a7e64b0e8ede";
+    assert_eq!(sh(world, 1, &format!("{pull} dir:/srv/note && tar -xzOf /srv/note/{layer} f")), "built-here\n");
+
+    // The blobs of the pods' image are left out of the data.
+    let tools = small_image::archive_of(&small_image::layer().unwrap(), "docker.io/library/tools:1").unwrap();
+    std::fs::write(world.host(0).srv_path().join("tools.tar"), tools).unwrap();
+    sh(world, 0, "skein image load /srv/tools.tar");
+    let read = ["skein", "exec", "db-0", "--", "sh", "-c", "echo $password; cat /data/index.html"];
+    world.until("db-0 runs", || world.host(0).run(read).unwrap().success());
+    assert_eq!(world.run(0, &read), "sealed-at-rest\nfirst-start-1798203628\n");
+
+    // Each run appends a line to a file in its volume and to one in its writable layer, and prints both.
+    assert_eq!(sh(world, 0, "skein logs stopped"), "in-volume\nin-layer\n");
+    sh(world, 0, "skein start stopped");
+    world.until("the container has run again with its data", || {
+        let log = world.host(0).run(["skein", "logs", "stopped"]).unwrap().stdout;
+        log.ends_with("in-volume\nin-volume\nin-layer\nin-layer\n")
+    });
+    let stopped = world.get(0, "pod", "stopped");
+    assert_eq!(stopped["spec"]["nodeName"], "host2");
+    assert_eq!(stopped["metadata"]["annotations"]["skein.dev/network"], "shop");
+}
+
+#[test]
+fn the_backup_of_ab0409d_is_restored_with_its_secret_and_user() {
+    let key = "skein-recovery1.e37f3efbf31267154114d4d34d734b06acedb99e9fb72913f29b7465626264a3";
+    jane_logs_in(&restore_backup("ab0409d", key), 0);
+}
+
+fn jane_logs_in(world: &World, index: usize) {
+    sh(world, index, "skein registry trust");
+    let login = |password: &str| {
+        let words = ["skein", "login", "-u", "jane", "--password-stdin", "registry.skein:5000"];
+        world.host(index).command(words).stdin(password).run().unwrap().success()
+    };
+    world.until("jane logs in", || login("example-password"));
+    assert!(!login("wrong-password"));
 }

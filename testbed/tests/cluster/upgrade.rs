@@ -1,13 +1,17 @@
-//! Machines of a released build are upgraded one by one, as docs/operations.md says, while pods run and are asked: none of them notices.
+//! Nodes of a released build are upgraded one by one, as docs/upgrades.md describes, while pods keep running and serving requests.
 //!
 //! `scripts/released.sh` builds the old binary; `.ci/run long` does so first.
 
+mod stateful;
+
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use testbed::bed::cgroups;
 use testbed::wire::Bind;
 use testbed::{Bed, BedConfig, images};
 
@@ -15,7 +19,10 @@ use crate::released::holds;
 use crate::traces::traces;
 use crate::world::{World, app, pod};
 
-const RELEASE: &str = "1b41fc6";
+/// Cluster version 3. It has no Jobs, StatefulSets, `skein run` or `skein upgrade`, and takes a node without an agent for dead.
+const FIRST: &str = "1b41fc6";
+/// Cluster version 4.
+const SECOND: &str = "ab0409d";
 /// Each host's own file, which an upgrade replaces.
 const INSTALLED: &str = "/srv/bin/skein";
 /// Where hosts see the two binaries that can be installed.
@@ -26,9 +33,9 @@ const HOSTS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A cluster whose machines have the release installed.
-fn released() -> World {
-    let source = images::cache().join("released").join(RELEASE).join("skein");
-    assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {RELEASE}");
+fn released(release: &str) -> World {
+    let source = images::cache().join("released").join(release).join("skein");
+    assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {release}");
     let directory =
         PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}", std::process::id()));
     let mut config = BedConfig::new("upgrade", HOSTS, directory);
@@ -51,7 +58,7 @@ fn install(world: &World, index: usize, binary: &str) {
     world.run(index, &["sh", "-c", &line]);
 }
 
-fn start(world: &World, index: usize) {
+pub fn start(world: &World, index: usize) {
     let host = world.host(index);
     let words = [INSTALLED, "agent", "--cgroup-parent", &host.cgroup_parent()];
     host.start_program_as_agent(words.map(String::from).to_vec(), true).unwrap();
@@ -74,8 +81,15 @@ fn upgrade(world: &World, index: usize, slow: bool) {
     });
 }
 
-/// Its agent was away long enough to be asked for, and a voter found the machine alive.
+/// Waits until the voters have probed a node whose agent is down, and found the node itself alive.
 fn until_vouched_for(world: &World, index: usize) {
+    let other = (index + 1) % HOSTS;
+    if world.status(other).unwrap()["version"]["cluster"] != 3 {
+        return world.until("the node is recorded as running without its agent", || {
+            let node = world.get(other, "node", world.host(index).name());
+            node["status"]["conditions"].as_array().into_iter().flatten().any(|one| one["reason"] == "AgentAway")
+        });
+    }
     let line = format!("not dead node={}", world.host(index).name());
     let told = || -> usize {
         let logs = world.bed.hosts().iter().map(|host| world.bed.logs(host.name()).unwrap());
@@ -179,7 +193,15 @@ fn objects(world: &World, through: usize) -> Vec<Value> {
     paths.flat_map(list).filter(asked_for).map(kept).collect()
 }
 
-/// What of each pod an upgrade must not touch, and when its first process started, which only its kernel knows.
+/// The pids of each node's containers, as the node sees them: the processes that are the first in a nested pid namespace.
+fn pids(world: &World) -> Vec<String> {
+    let line = r"grep -lsP '^NSpid:.*\d\t1$' /proc/[0-9]*/status | sort";
+    let pids: Vec<String> = (0..HOSTS).map(|index| world.run(index, &["sh", "-c", line])).collect();
+    assert!(pids.iter().all(|pids| !pids.is_empty()), "{pids:?}");
+    pids
+}
+
+/// What of each running pod an upgrade must not touch, and when its first process started, which only its kernel knows.
 fn pods(world: &World, through: usize) -> Vec<Value> {
     let list = world.api(through).get("/api/v1/namespaces/default/pods").unwrap();
     let kept = |pod: &Value| {
@@ -200,7 +222,7 @@ fn pods(world: &World, through: usize) -> Vec<Value> {
             "process": process.split_whitespace().nth(21),
         })
     };
-    list["items"].as_array().unwrap().iter().map(kept).collect()
+    list["items"].as_array().unwrap().iter().filter(|pod| pod["status"]["phase"] == "Running").map(kept).collect()
 }
 
 /// Everybody takes writes, and everybody shows them.
@@ -218,7 +240,8 @@ fn write_through_all(world: &World, round: usize) {
 }
 
 /// Upgrades all machines, the leader first, and looks at everything after each.
-fn upgrade_all(world: &World, pods_before: &[Value]) {
+fn upgrade_all(world: &World, release: &str, pods_before: &[Value]) {
+    let pids_before = pids(world);
     let version = |index: usize| world.status(index).map(|status| status["version"]["cluster"].clone());
     let (old, newest) = (version(0), Some(json!(raft_store::Supported::OURS.newest.0)));
     assert_ne!(old, newest, "there is something to raise");
@@ -226,9 +249,13 @@ fn upgrade_all(world: &World, pods_before: &[Value]) {
     for (round, index) in (first..first + HOSTS).map(|index| index % HOSTS).enumerate() {
         assert_eq!(version(0), old, "not raised before the last one");
         let said_before: Vec<usize> = (0..HOSTS).map(|client| said(world, index, client).len()).collect();
-        // Only today's voters tell a machine without its agent from a dead one: the first has none yet.
-        upgrade(world, index, round > 0);
+        // Until one voter is upgraded, the first release takes a slow restart for a death.
+        upgrade(world, index, round > 0 || release != FIRST);
         write_through_all(world, round);
+        assert_eq!(pids(world), pids_before, "round {round}");
+        if release != FIRST {
+            stateful::assert_job_is_unchanged(world);
+        }
         for through in 0..HOSTS {
             assert_eq!(pods(world, through), pods_before, "round {round}, by {}", world.host(through).name());
             for (client, before) in said_before.iter().enumerate() {
@@ -236,24 +263,28 @@ fn upgrade_all(world: &World, pods_before: &[Value]) {
             }
         }
     }
-    world.until("the cluster's version is raised", || (0..HOSTS).all(|index| version(index) == newest));
-    assert_eq!(pods(world, 0), pods_before);
 }
 
-#[test]
-fn machines_of_a_release_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
-    let world = released();
+/// Starts pods on a release, runs `upgrade`, and checks that no pod or client was affected.
+fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
+    let world = released(release);
     start_pods(&world);
-    let (pods_before, objects_before) = (pods(&world, 0), objects(&world, 0));
-    assert_eq!(pods_before.len(), 6 + HOSTS, "{pods_before:?}");
+    let stateful_pods = if release == FIRST { 0 } else { stateful::start(&world) };
+    let (pods_before, pids_before, objects_before) = (pods(&world, 0), pids(&world), objects(&world, 0));
+    assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
     let (answered, failed) = testbed::clock::threads(|scope| {
         let (going, stop) = channel::<()>();
         let world = &world;
         let requests = scope.spawn(move || ask(world, &stop));
-        upgrade_all(world, &pods_before);
+        upgrade(world, &pods_before);
+        let newest = raft_store::Supported::OURS.newest.0;
+        world.until("the cluster version is raised", || {
+            (0..HOSTS).all(|index| world.status(index).is_some_and(|status| status["version"]["cluster"] == newest))
+        });
         drop(going);
         requests.join().unwrap()
     });
+    assert_eq!((pods(&world, 0), pids(&world)), (pods_before.clone(), pids_before));
     // Traffic is the kernel's: an agent that is away holds up none of it.
     assert!(answered > 0 && failed.is_empty(), "{answered} answered, but not {failed:#?}");
     for index in 0..HOSTS {
@@ -265,14 +296,46 @@ fn machines_of_a_release_are_upgraded_one_by_one_and_no_pod_or_client_notices() 
         assert!(objects_now.iter().any(|now| holds(now, &object)), "{object} is lost or changed");
     }
     (0..HOSTS).for_each(|index| old_pod_ends_and_new_one_starts(&world, index, &pods_before));
+    if release != FIRST {
+        stateful::assert_nothing_is_lost(&world);
+    }
 }
 
 #[test]
-fn a_stand_in_keeps_the_first_machine_alive_on_its_way_to_the_new_binary_and_back() {
-    let world = released();
+fn from_1b41fc6_nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
+    keeps_workloads(FIRST, |world, pods| upgrade_all(world, FIRST, pods));
+}
+
+#[test]
+fn from_ab0409d_nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
+    keeps_workloads(SECOND, |world, pods| upgrade_all(world, SECOND, pods));
+}
+
+#[test]
+fn from_ab0409d_its_own_upgrade_command_installs_this_build() {
+    keeps_workloads(SECOND, |world, _| {
+        world.run(0, &["strip", "-o", "/srv/new", NEW]);
+        let upgrade = world.host(0).command([INSTALLED, "upgrade", "/srv/new"]);
+        let output = upgrade.limit(Duration::from_secs(400)).ok().unwrap();
+        assert_eq!(output.matches(": upgraded\n").count(), HOSTS, "{output}");
+    });
+}
+
+#[test]
+fn from_1b41fc6_a_stand_in_keeps_the_first_node_alive_through_an_upgrade_and_a_rollback() {
+    upgrades_one_node_and_rolls_back(FIRST);
+}
+
+#[test]
+fn from_ab0409d_a_node_is_upgraded_and_rolled_back() {
+    upgrades_one_node_and_rolls_back(SECOND);
+}
+
+fn upgrades_one_node_and_rolls_back(release: &str) {
+    let world = released(release);
     start_pods(&world);
     let (before, index) = (pods(&world, 0), (leader(&world) + 1) % HOSTS);
-    let _stand_in = world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap();
+    let _stand_in = (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
     upgrade(&world, index, true);
     write_through_all(&world, 0);
     install(&world, index, OLD);
@@ -284,10 +347,25 @@ fn a_stand_in_keeps_the_first_machine_alive_on_its_way_to_the_new_binary_and_bac
     assert_eq!(pods(&world, index), before);
     world.until("its node port answers", || serves(&world, index));
     let name = format!("on-{}", world.host(index).name());
+    let pod = before.iter().find(|pod| pod["name"] == name).unwrap();
+    assert!(has_cgroups(&world, pod));
     world.run(index, &["skein", "delete", "pod", &name]);
     world.until("it ends a pod", || world.get(index, "pod", &name).is_null());
+    // The first release does not know the cgroups into which later agents move shims, and cannot remove them.
+    if release != FIRST {
+        world.until("the pod's cgroups are removed", || !has_cgroups(&world, pod));
+    }
     world.apply(index, &pod_on(&world, index, "sleep 1000"));
     world.until("and starts one", || world.phase(index, &name) == "Running");
+}
+
+/// Whether the pod or its shim has a cgroup in any hierarchy.
+fn has_cgroups(world: &World, pod: &Value) -> bool {
+    let roots = cgroups::of_run(world.bed.run_id());
+    assert!(!roots.is_empty());
+    let pattern = format!("*{}*", pod["uid"].as_str().unwrap());
+    let found = Command::new("find").args(roots).args(["-type", "d", "-name", &pattern]).output().unwrap();
+    !found.stdout.is_empty()
 }
 
 fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[Value]) {
@@ -298,11 +376,12 @@ fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[V
     let name = new["metadata"]["name"].as_str().unwrap();
     let old = pods_before.iter().find(|pod| pod["name"] == name).unwrap();
     let has_traces = || traces(host).iter().any(|line| line.contains(old["uid"].as_str().unwrap()));
-    assert!(has_traces());
+    assert!(has_traces() && has_cgroups(world, old));
     world.run((index + 1) % HOSTS, &["skein", "delete", "pod", name]);
     // Sooner than its grace period ends.
     world
         .until("nothing is left of the old pod", || world.get(index, "pod", name).is_null() && !has_traces());
+    world.until("the old pod's cgroups are removed", || !has_cgroups(world, old));
     assert_eq!(std::fs::read_to_string(host.srv_path().join("end")).unwrap(), "told to end\n");
     world.apply(index, &new);
     world.until("a new pod runs", || world.phase(index, name) == "Running");

@@ -3,8 +3,6 @@
 # Optimised: emulated machines keep no leader with a debug build.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-# shellcheck disable=SC1091
-. .cache/env
 
 [ $# = 1 ] || { echo "usage: scripts/released.sh COMMIT" >&2; exit 2; }
 commit=$1
@@ -15,6 +13,10 @@ git cat-file -e "$commit^{commit}" 2>/dev/null || {
     echo "released: this clone's history lacks $commit: fetch all of it (git fetch --unshallow), then run this again" >&2
     exit 1
 }
+
+scripts/setup.sh
+# shellcheck disable=SC1091
+. .cache/env
 
 # Sources and target directory of its own: nothing of the workspace is built again for it. Nothing of an earlier, killed run is used.
 work=$place/build

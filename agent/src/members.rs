@@ -14,6 +14,7 @@ pub(crate) mod leader;
 pub(crate) mod liveness;
 pub(crate) mod membership;
 pub(crate) mod probe;
+pub mod upgrading;
 pub(crate) mod versions;
 pub(crate) mod voters;
 

@@ -193,6 +193,15 @@ impl Client {
         Ok(self.ask(Method::GET, path, "application/json", Vec::new()).await?.value)
     }
 
+    /// One attempt, for callers that expect the agent to restart and retry by themselves: it does not wait or warn.
+    pub async fn poll(&self, path: &str) -> Result<Value, ClientError> {
+        let broken = |error: &dyn std::fmt::Display| ClientError::Broken(error.to_string());
+        let request = build(Method::GET, path).header(ACCEPT, "application/json").body(full(Vec::new()));
+        let response = self.send(request.map_err(|error| broken(&error))?).await?;
+        let body = response.into_body().collect().await.map_err(|error| broken(&error))?.to_bytes();
+        serde_json::from_slice(&body).map_err(|error| ClientError::Nonsense(error.to_string()))
+    }
+
     /// A table of a collection or an object.
     pub async fn table(&self, path: &str) -> Result<Value, ClientError> {
         let accept = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";

@@ -9,6 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # The first three have machines of their own. Each of the others goes on with what those before have left; vm2 is a stranger afterwards.
+# A new check also belongs in one of the vm stages of .ci/run.
 checks=(upgrade takeover removal example doctor memory swap unit network shutdown plug reset)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
@@ -177,9 +178,9 @@ check_upgrade() {
         expect "upgrade: $1" "$(grep -o "$3" "$work/said")" "$3"
         expect "upgrade: agents and containers after it" "$(agents), $(servers)" "$(cksum <"$work/$4"), $before"
     }
-    upgrade "a bad binary" 'bad --timeout 10' 'the old one is back' old
-    upgrade "the package" 'skein_*.deb' 'All 3 machines' skein
-    upgrade "a bad binary again" 'bad --timeout 10' 'the old one is back' skein
+    upgrade "a bad binary" 'bad --timeout 10' 'rolled back to the old binary' old
+    upgrade "the package" 'skein_*.deb' 'All 3 nodes' skein
+    upgrade "a bad binary again" 'bad --timeout 10' 'rolled back to the old binary' skein
 }
 
 check_doctor() {

@@ -17,7 +17,7 @@ use crate::clock::{self, spawn};
 use crate::context::MemberContext;
 use crate::members::liveness::{Effect, Input, Liveness};
 use crate::members::{Member, PREFIX, in_view};
-use crate::members::{brake, versions, voters};
+use crate::members::{brake, upgrading, versions, voters};
 use crate::mesh::wire::{Found, Request, Response};
 use crate::node::images;
 use crate::objects::decode_object;
@@ -109,6 +109,10 @@ async fn lead(cluster: &Arc<MemberContext>, epoch: Epoch) {
                 // Not without the brake that it pulled.
                 Effect::Dead(node) => written = written && declare(cluster, epoch, node, Health::Dead).await,
                 Effect::Away(node) => written = written && declare(cluster, epoch, node, Health::Away).await,
+                Effect::Deferred(node) => {
+                    let node = cluster.roster.get(node).map(|member| member.name).unwrap_or_default();
+                    info!(%node, timeout = ?upgrading::DEATH_SILENCE, "unreachable during its upgrade: not declared dead yet");
+                }
                 Effect::Brake(on) => written = written && write_brake(cluster, epoch, on).await,
             }
         }
@@ -118,7 +122,8 @@ async fn lead(cluster: &Arc<MemberContext>, epoch: Epoch) {
 fn members_input(cluster: &MemberContext) -> Input {
     let view = cluster.store.view();
     let members = in_view(&view);
-    let (millis, wall) = (clock::millis(), clock::wall().as_millisecond());
+    let (millis, now) = (clock::millis(), clock::wall());
+    let wall = now.as_millisecond();
     let at = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
     let node = |member: &Member| {
         let key = keys::object(nodes(), "", &member.name);
@@ -132,6 +137,10 @@ fn members_input(cluster: &MemberContext) -> Input {
     Input::Members {
         dead: that(Health::Dead).map(|(id, node)| (*id, died(node))).collect(),
         away: that(Health::Away).map(|(id, _)| *id).collect(),
+        upgrading: written
+            .iter()
+            .filter_map(|(id, node)| Some((*id, millis + upgrading::remaining_ms(node, now)?)))
+            .collect(),
         members: members.iter().map(Member::node_id).collect(),
         voters: view.members().voters.iter().copied().collect(),
         braked_since: brake.filter(|brake| brake.on).map(|brake| at(brake.since_ms)),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_store::NodeId;
 
+use crate::members::upgrading;
 use crate::mesh::wire::Found;
 use crate::timing;
 
@@ -23,6 +24,8 @@ pub enum Input {
         dead: BTreeMap<NodeId, u64>,
         /// Those written down as without their agent.
         away: BTreeSet<NodeId>,
+        /// The nodes that are being upgraded, with the time at which that mark expires.
+        upgrading: BTreeMap<NodeId, u64>,
         braked_since: Option<u64>,
         released: Option<u64>,
     },
@@ -44,6 +47,8 @@ pub enum Effect {
     Dead(NodeId),
     /// Write down that the machine answers without its agent.
     Away(NodeId),
+    /// Log that the node is silent and is not declared dead yet, because it is being upgraded.
+    Deferred(NodeId),
     /// Write down that replacing of pods stops (`true`; again when that is to be counted from now) or goes on.
     Brake(bool),
 }
@@ -65,6 +70,10 @@ pub struct Liveness {
     dead: BTreeMap<NodeId, u64>,
     /// They are asked for again and again: what falls silent is dead.
     away: BTreeSet<NodeId>,
+    /// When each node's upgrade mark expires.
+    upgrading: BTreeMap<NodeId, u64>,
+    /// Since when no voter has reached a node that is being upgraded. A new leader starts counting again.
+    silent_since: BTreeMap<NodeId, u64>,
     suspects: BTreeSet<NodeId>,
     open: BTreeMap<NodeId, Inquiry>,
     /// When a node, or only its kernel, was last reached: it is not asked for again at once, however long gossip goes on suspecting it.
@@ -82,6 +91,8 @@ impl Liveness {
             voters: BTreeSet::new(),
             dead: BTreeMap::new(),
             away: BTreeSet::new(),
+            upgrading: BTreeMap::new(),
+            silent_since: BTreeMap::new(),
             suspects: BTreeSet::new(),
             open: BTreeMap::new(),
             cleared: BTreeMap::new(),
@@ -95,7 +106,8 @@ impl Liveness {
         let mut effects = Vec::new();
         match input {
             Input::Suspects(suspects) => self.suspects = suspects,
-            Input::Members { members, voters, dead, away, braked_since, released } => {
+            Input::Members { members, voters, dead, away, upgrading, braked_since, released } => {
+                self.upgrading = upgrading;
                 (self.members, self.voters, self.away) = (members, voters, away);
                 (self.braked_since, self.released) = (braked_since, released);
                 self.take_dead(now, dead, &mut effects);
@@ -105,6 +117,7 @@ impl Liveness {
             }
             Input::Tick => self.check_release(now, &mut effects),
         }
+        self.silent_since.retain(|node, _| self.suspects.contains(node));
         self.inquire(now, &mut effects);
         effects
     }
@@ -139,6 +152,9 @@ impl Liveness {
         if !inquiry.waiting.remove(&voter) {
             return;
         }
+        if matches!(found, Some(Found::Agent | Found::Kernel)) {
+            self.silent_since.remove(&node);
+        }
         match found {
             Some(Found::Agent) => {
                 self.open.remove(&node);
@@ -157,7 +173,7 @@ impl Liveness {
         let (unreached, kernel) = (inquiry.unreached.len(), inquiry.kernel);
         self.open.remove(&node);
         match unreached * 2 > self.voters.len() {
-            true if !kernel => self.declare(now, node, effects),
+            true if !kernel => self.take_silence(now, node, effects),
             true => {
                 self.cleared.insert(node, now);
                 effects.extend(self.away.insert(node).then_some(Effect::Away(node)));
@@ -166,7 +182,23 @@ impl Liveness {
         }
     }
 
+    /// A majority of the voters has not reached the node. Loading and starting a binary can stall a slow node for seconds, so one that
+    /// is being upgraded is probed again until the longer timeout has passed.
+    fn take_silence(&mut self, now: u64, node: NodeId, effects: &mut Vec<Effect>) {
+        if self.upgrading.get(&node).is_some_and(|until| now < *until) {
+            let since = *self.silent_since.entry(node).or_insert_with(|| {
+                effects.push(Effect::Deferred(node));
+                now
+            });
+            if now.saturating_sub(since) < upgrading::DEATH_SILENCE.as_millis() as u64 {
+                return;
+            }
+        }
+        self.declare(now, node, effects);
+    }
+
     fn declare(&mut self, now: u64, node: NodeId, effects: &mut Vec<Effect>) {
+        self.silent_since.remove(&node);
         self.away.remove(&node);
         self.dead.insert(node, now);
         let window = timing::BRAKE_WINDOW.as_millis() as u64;
@@ -260,7 +292,77 @@ mod tests {
     ) -> Input {
         let dead = dead.iter().map(|(node, at)| (NodeId(*node), *at)).collect();
         let (members, voters) = (ids(1..=members), ids(1..=voters));
-        Input::Members { members, voters, dead, away: BTreeSet::new(), braked_since, released }
+        let (away, upgrading) = (BTreeSet::new(), BTreeMap::new());
+        Input::Members { members, voters, dead, away, upgrading, braked_since, released }
+    }
+
+    /// Five members and three voters. Node 5 is being upgraded until the given time.
+    fn upgrading_until(until: u64) -> Input {
+        let mut input = stored(5, 3, &[], None, None);
+        if let Input::Members { upgrading, .. } = &mut input {
+            upgrading.insert(NodeId(5), until);
+        }
+        input
+    }
+
+    /// A new leader that suspects node 5 during its upgrade.
+    fn suspected_during_upgrade(now: u64, until: u64) -> Liveness {
+        let mut core = Liveness::new();
+        core.handle(now, upgrading_until(until));
+        suspect(&mut core, now, 5);
+        core
+    }
+
+    /// All voters report the same about node 5. Returns what is decided, without further probes.
+    fn probe(core: &mut Liveness, now: u64, found: Found) -> Vec<Effect> {
+        core.handle(now, Input::Tick);
+        let inquiry = core.open[&NodeId(5)].number;
+        let effects = (1..=3).flat_map(|voter| report(core, now, inquiry, voter, Some(found)));
+        effects.filter(|effect| !matches!(effect, Effect::Ask { .. })).collect()
+    }
+
+    const DEFERRED: [Effect; 1] = [Effect::Deferred(NodeId(5))];
+    const DEAD: [Effect; 1] = [Effect::Dead(NodeId(5))];
+
+    #[test]
+    fn a_node_that_is_being_upgraded_is_dead_only_after_thirty_seconds_of_silence() {
+        let mut core = suspected_during_upgrade(0, 300_000);
+        assert_eq!(probe(&mut core, 1_000, Found::Nothing), DEFERRED);
+        core.handle(2_000, upgrading_until(300_000));
+        assert_eq!(probe(&mut core, 30_999, Found::Nothing), []);
+        assert_eq!(probe(&mut core, 31_000, Found::Nothing), DEAD);
+    }
+
+    #[test]
+    fn other_nodes_fail_over_at_once_during_an_upgrade() {
+        let mut core = suspected_during_upgrade(0, 300_000);
+        assert_eq!(kill(&mut core, 1_000, 4), [Effect::Dead(NodeId(4))]);
+    }
+
+    #[test]
+    fn any_sign_of_life_restarts_the_timeout_of_a_node_that_is_being_upgraded() {
+        for sign in [Some(Found::Agent), Some(Found::Kernel), None] {
+            let mut core = suspected_during_upgrade(0, 300_000);
+            probe(&mut core, 1_000, Found::Nothing);
+            match sign {
+                Some(found) => drop(probe(&mut core, 20_000, found)),
+                None => drop(core.handle(20_000, Input::Suspects(BTreeSet::new()))),
+            }
+            core.handle(25_000, Input::Suspects([NodeId(5)].into()));
+            assert_eq!(probe(&mut core, 40_000, Found::Nothing), DEFERRED, "{sign:?}");
+            assert_eq!(probe(&mut core, 70_000, Found::Nothing), DEAD, "{sign:?}");
+        }
+    }
+
+    #[test]
+    fn the_longer_timeout_ends_when_the_mark_expires_or_is_removed() {
+        let mut core = suspected_during_upgrade(0, 5_000);
+        assert_eq!(probe(&mut core, 4_999, Found::Nothing), DEFERRED);
+        assert_eq!(probe(&mut core, 5_000, Found::Nothing), DEAD);
+        let mut core = suspected_during_upgrade(0, 300_000);
+        assert_eq!(probe(&mut core, 1_000, Found::Nothing), DEFERRED);
+        core.handle(1_500, stored(5, 3, &[], None, None));
+        assert_eq!(probe(&mut core, 2_000, Found::Nothing), DEAD);
     }
 
     fn kill(core: &mut Liveness, now: u64, node: u64) -> Vec<Effect> {

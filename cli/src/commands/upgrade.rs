@@ -1,7 +1,7 @@
-//! `skein upgrade`: a binary through the cluster, machine by machine.
+//! `skein upgrade`: installs a binary on every node, one node at a time.
 //!
-//! Decides the order, and when the next machine has its turn. The binary travels as an image, and a pod exchanges it (`upgrade/step.sh`):
-//! agents of every release can do both, and a pod outlives an agent that does not come up.
+//! Decides the order, and when to continue with the next node. The binary is distributed as an image and installed by a pod
+//! (`upgrade/step.sh`): agents of every release support both, and a pod outlives an agent that fails to start.
 
 mod image;
 
@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use agent::clock;
+use agent::members::upgrading;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -18,22 +19,22 @@ use super::{CommandError, cluster, pods, state};
 use crate::client::{Client, escape};
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
-/// One name for all steps: two upgrades cannot take two machines at once.
+/// One name for all steps: two upgrades cannot work on two nodes at once.
 const POD: &str = "skein-upgrade";
-/// From this cluster version on, a machine whose agent is away does not count as dead. Before, it needs a stand-in.
+/// From this cluster version on, a node whose agent is down does not count as dead. Older clusters need a stand-in.
 const KNOWS_AWAY: u64 = 4;
-/// Seconds for the image's way to a machine, and for the way back.
-const BESIDES_S: u64 = 180;
-const LOOK: Duration = Duration::from_millis(500);
+/// Seconds allowed for pulling the image and for a rollback.
+const EXTRA_S: u64 = 180;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct Upgrade {
-    /// The new binary, or the .deb or .tar.gz that holds it.
+    /// The new binary, or a .deb or .tar.gz that contains it.
     file: PathBuf,
-    /// Seconds that each agent has to come up, before its machine goes back.
+    /// Seconds to wait for each new agent before its node is rolled back.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: u64,
-    /// Where the cluster's state is saved first.
+    /// Directory for the backup that is taken before the upgrade.
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/skein/backups")]
     backups: PathBuf,
 }
@@ -52,15 +53,19 @@ impl Upgrade {
         let (id, archive) = image::of(&programs)?;
         self.back_up(client, &id).await?;
         let image = format!("localhost/{POD}:{id:.12}");
-        client.ask(Method::POST, &image_path(&image), "application/x-tar", archive).await?;
+        let local = status["node"].as_str().unwrap_or_default();
+        self.mark(client, local).await.map_err(refused)?;
+        let loaded = client.ask(Method::POST, &image_path(&image), "application/x-tar", archive).await;
+        unmark(client, local).await;
+        loaded?;
         let rolled = tokio::select! {
             rolled = self.roll(client, &status, &image) => rolled,
             Ok(()) = tokio::signal::ctrl_c() => {
-                let why = "interrupted: a machine that has begun finishes by itself. The same command goes on from there";
+                let why = "interrupted: the current node finishes its upgrade by itself. Run the same command again to resume";
                 return Err(CommandError::Usage(why.into()));
             }
         };
-        // Else another upgrade was faster, and needs its image.
+        // Otherwise another upgrade is running and needs its image.
         if make_way(client).await.is_ok() {
             remove_images(client).await;
         }
@@ -75,35 +80,59 @@ impl Upgrade {
         let name = format!("before-upgrade-{}{end}", clock::wall().strftime("%Y%m%d-%H%M%S"));
         state::backup(client, &self.backups.join(name)).await?;
         if let Some(first) = first {
-            println!("{} is from before the first try of this binary.", first.display());
+            println!("The backup from before the first attempt with this binary is {}.", first.display());
         }
         Ok(())
     }
 
     async fn roll(&self, client: &Client, status: &Value, image: &str) -> Result<(), CommandError> {
-        // The leader last, for one election.
+        // The leader is last, so that there is only one election.
         let mut names: Vec<&str> = members(status).filter_map(|member| member["name"].as_str()).collect();
         names.sort_by_key(|name| (status["leader"] == *name, *name));
         for (done, name) in names.iter().enumerate() {
-            let back = if done > 0 { "; with the old file it takes them back" } else { "" };
+            let back = if done > 0 { ", or run it with the old file to roll back" } else { "" };
             let stopped = |why| {
                 CommandError::Usage(format!(
-                    "{name}: {why}\nStopped after {done} of {} machines. The same command goes on from here{back}",
+                    "{name}: {why}\nStopped after {done} of {} nodes. Run the same command again to resume{back}",
                     names.len()
                 ))
             };
-            eprintln!("Machine {} of {}, {name}…", done + 1, names.len());
+            eprintln!("Node {} of {}, {name}…", done + 1, names.len());
             let pod = self.pod(client, name, image, needs_stand_in(status));
-            println!("{name}: {}", self.step(client, &pod).await.map_err(stopped)?);
-            within(self.timeout.max(30), async || whole(client).await).await.map_err(stopped)?;
+            self.mark(client, name).await.map_err(stopped)?;
+            let upgraded = async {
+                println!("{name}: {}", self.step(client, &pod).await?);
+                within(self.recovery_timeout(), async || whole(client).await).await
+            };
+            let upgraded = upgraded.await;
+            unmark(client, name).await;
+            upgraded.map_err(stopped)?;
         }
         if names.len() > 1 {
-            println!("All {} machines run the new binary.", names.len());
+            println!("All {} nodes run the new binary.", names.len());
         }
         Ok(())
     }
 
-    /// What the machine's pod has said.
+    /// Seconds to wait for a node's upgrade pod.
+    fn step_timeout(&self) -> u64 {
+        2 * self.timeout + EXTRA_S
+    }
+
+    /// Seconds to wait for a healthy cluster after that.
+    fn recovery_timeout(&self) -> u64 {
+        self.timeout.max(30)
+    }
+
+    /// Gives a node more time before it counts as dead. The mark outlasts the longest step, which continues if this command is
+    /// interrupted, and then expires.
+    async fn mark(&self, client: &Client, node: &str) -> Result<(), String> {
+        let until = clock::wall() + Duration::from_secs(self.step_timeout() + self.recovery_timeout());
+        let marked = annotate(client, node, json!(format!("{until:.0}"))).await;
+        marked.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
+    }
+
+    /// Runs a node's upgrade pod and returns its output.
     async fn step(&self, client: &Client, pod: &Value) -> Result<String, String> {
         let path = &format!("{PODS}/{POD}");
         make_way(client).await?;
@@ -111,17 +140,16 @@ impl Upgrade {
             Ok(made) => made,
             Err(error) => return make_way(client).await.and(Err(error.to_string())),
         };
-        let ended =
-            within(2 * self.timeout + BESIDES_S, async || match client.get(path).await {
-                Ok(pod) if pod["metadata"]["uid"] != made["metadata"]["uid"] => Ok(None),
-                Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
-                Ok(pod) => Err(pods::trouble(&pod)
-                    .unwrap_or("it has not reported back: 'journalctl -u skein' there".into())),
-                Err(error) if error.code() == Some(404) => Ok(None),
-                Err(error) => Err(error.to_string()),
-            });
+        let ended = within(self.step_timeout(), async || match client.poll(path).await {
+            Ok(pod) if pod["metadata"]["uid"] != made["metadata"]["uid"] => Ok(None),
+            Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
+            Ok(pod) => Err(pods::trouble(&pod)
+                .unwrap_or("timed out waiting for the node: check 'journalctl -u skein' on it".into())),
+            Err(error) if error.code() == Some(404) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        });
         let pod = ended.await?.ok_or(
-            "its pod was removed, by hand or by another upgrade: 'skein node ls' shows whether it is up",
+            "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
         )?;
         let said = within(10, async || {
             client.bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
@@ -135,8 +163,8 @@ impl Upgrade {
         }
     }
 
-    /// It has the machine's programs, and no others.
-    fn pod(&self, client: &Client, machine: &str, image: &str, has_stand_in: bool) -> Value {
+    /// The upgrade pod. It uses the node's own programs, because the image has none.
+    fn pod(&self, client: &Client, node: &str, image: &str, has_stand_in: bool) -> Value {
         let names = ["usr", "bin", "lib", "lib64", "machine"];
         let volumes = names.map(
             |name| json!({"name": name, "hostPath": {"path": format!("/{}", name.replace("machine", ""))}}),
@@ -148,18 +176,36 @@ impl Upgrade {
             "command": ["/bin/sh", "-c", line, client.socket.to_string_lossy(), self.timeout.to_string(), has_stand_in.to_string()],
         });
         let spec = json!({
-            "nodeName": machine, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
+            "nodeName": node, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
             "containers": [container], "volumes": volumes,
         });
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": spec})
     }
 }
 
+/// Removes the mark, unless an upgrade pod is still running and may need it.
+async fn unmark(client: &Client, node: &str) {
+    if make_way(client).await.is_ok() {
+        // If this fails, the mark expires.
+        let _ = annotate(client, node, Value::Null).await;
+    }
+}
+
+async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), String> {
+    let path = format!("/api/v1/nodes/{}", escape(node));
+    let patch = json!({"metadata": {"annotations": {upgrading::UNTIL: until}}}).to_string();
+    within(10, async || {
+        let patched = client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());
+        patched.await.map(drop).map_err(|error| error.to_string())
+    })
+    .await
+}
+
 fn image_path(image: &str) -> String {
     format!("/skein/v1/images?name={}", escape(image))
 }
 
-/// Also those of upgrades that were interrupted.
+/// Includes the images of interrupted upgrades.
 async fn remove_images(client: &Client) {
     let list = client.get("/apis/skein.dev/v1/images").await.unwrap_or_default();
     let names = list["items"]
@@ -176,13 +222,13 @@ fn has_ended(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
-/// Removes the pod of a step that is over.
+/// Removes the pod of a finished step. Fails if a step is still running.
 async fn make_way(client: &Client) -> Result<(), String> {
-    let Ok(pod) = client.get(&format!("{PODS}/{POD}")).await else { return Ok(()) };
+    let Ok(pod) = client.poll(&format!("{PODS}/{POD}")).await else { return Ok(()) };
     if !has_ended(&pod) {
         return Err(format!(
-            "{} is being upgraded, which ends by itself: try again then. If it does not end, 'skein delete pod -n kube-system {POD}'",
-            pod["spec"]["nodeName"].as_str().unwrap_or("a machine")
+            "{} is being upgraded: try again when that has finished. If it is stuck, run 'skein delete pod -n kube-system {POD}'",
+            pod["spec"]["nodeName"].as_str().unwrap_or("a node")
         ));
     }
     let path = format!("{PODS}/{POD}?gracePeriodSeconds=0");
@@ -198,21 +244,23 @@ fn members(status: &Value) -> impl Iterator<Item = &Value> {
     status["members"].as_array().into_iter().flatten()
 }
 
-/// The cluster's status, if it can spare an agent.
+/// The cluster's status, if it is healthy enough to restart an agent.
 async fn whole(client: &Client) -> Result<Value, String> {
-    client.get("/api/v1/namespaces/default").await.map_err(|error| error.to_string())?;
-    let status = client.get("/skein/v1/cluster").await.map_err(|error| error.to_string())?;
+    client.poll("/api/v1/namespaces/default").await.map_err(|error| error.to_string())?;
+    let status = client.poll("/skein/v1/cluster").await.map_err(|error| error.to_string())?;
     let unwell = members(&status).find(|member| member["state"] != "alive" || member["diskFull"] == true);
     match unwell.and_then(|member| member["name"].as_str().zip(member["state"].as_str())) {
-        Some((name, "alive")) => Err(format!("the disk of {name} is full: make room there")),
+        Some((name, "alive")) => Err(format!("the disk of {name} is full: free some space on it")),
         Some((name, "dead")) => {
-            Err(format!("{name} is dead: start it, or 'skein node rm {name}' if it is gone for good"))
+            Err(format!("{name} is dead: start it, or run 'skein node rm {name}' if it is permanently lost"))
         }
-        Some((name, _)) => Err(format!("the agent of {name} does not answer: 'skein doctor' there")),
+        Some((name, _)) => {
+            Err(format!("the agent on {name} is not responding: run 'skein doctor' on that node"))
+        }
         None if status["voters"].as_array().map(|voters| voters.len() as u64)
             < status["votersWanted"].as_u64() =>
         {
-            Err("the cluster lacks a voter ('skein cluster status')".into())
+            Err("the cluster has too few voters: see 'skein cluster status'".into())
         }
         None => Ok(status),
     }
@@ -223,7 +271,7 @@ async fn within<T>(seconds: u64, look: impl AsyncFn() -> Result<T, String>) -> R
     let end = clock::millis() + seconds * 1000;
     loop {
         match look().await {
-            Err(_) if clock::millis() < end => tokio::time::sleep(LOOK).await,
+            Err(_) if clock::millis() < end => tokio::time::sleep(POLL_INTERVAL).await,
             found => return found,
         }
     }

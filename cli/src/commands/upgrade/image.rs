@@ -27,7 +27,7 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     match found {
         Some(binary) if !is_cut(&binary) && runs(&binary)? => Ok(binary),
         _ => Err(CommandError::Usage(format!(
-            "{} is no skein binary that runs here, nor a whole .deb or .tar.gz with one: 'make package' makes them",
+            "{} is not a skein binary that runs on this node, or a complete .deb or .tar.gz that contains one: build them with 'make package'",
             file.display()
         ))),
     }
@@ -35,7 +35,11 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
 
 /// With a program that writes a tar archive.
 fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, CommandError> {
-    let lacking = |_| CommandError::Usage(format!("this file needs {program}: name the binary itself"));
+    let lacking = |_| {
+        CommandError::Usage(format!(
+            "unpacking this file requires {program}: install it, or pass the binary itself"
+        ))
+    };
     let unpacked = Command::new(program).args([flag, "--"]).arg(file).output().map_err(lacking)?;
     let mut archive = tar::Archive::new(unpacked.stdout.as_slice());
     let found = archive.entries()?.map_while(Result::ok).find(|entry| {
@@ -125,7 +129,7 @@ mod tests {
             assert_eq!(found(name).unwrap(), b"#!/bin/sh\necho skein 9", "{name}");
         }
         for name in ["other", "without", "cut-tarball", "cut-deb", "empty", "/dev/zero"] {
-            assert!(found(name).unwrap_err().contains("is no skein binary"), "{name}");
+            assert!(found(name).unwrap_err().contains("is not a skein binary"), "{name}");
         }
     }
 }

@@ -1,4 +1,4 @@
-# One machine's part of 'skein upgrade', run in its own root. The new binary comes on standard input.
+# One node's part of 'skein upgrade', run in its own root. The new binary comes on standard input.
 # Arguments: the agent's socket, the seconds that an agent has to come up, and whether the binary in descriptor 3 stands in for it.
 set -eu
 socket=$1 limit=$2 has_stand_in=$3
@@ -32,12 +32,12 @@ stand_in() {
 }
 
 old=$(agent)
-unattended="nothing would start its agent again: install it as the unit 'skein', or upgrade it by hand"
+unattended="no service manager would restart the agent: run it as the systemd unit 'skein', or upgrade this node manually"
 [ -n "$old" ] || fail "$unattended"
 if [ -d /run/systemd/system ]; then
     # Pods of the first release do not see the machine's processes: systemd hears them by D-Bus only.
     systemctl is-active --quiet skein 2>/dev/null || export SYSTEMCTL_FORCE_BUS=1
-    main=$(systemctl show --property MainPID --value skein) || fail "systemd cannot be reached: 'apt install dbus' there"
+    main=$(systemctl show --property MainPID --value skein) || fail "cannot connect to systemd: run 'apt install dbus' on that node"
     [ "$main" = "$old" ] || fail "$unattended"
     restart() { systemctl restart skein || true; }
 else
@@ -50,7 +50,7 @@ file=$(readlink "/proc/$old/exe")
 file=${file% (deleted)}
 trap 'rm -f "$file.new" "$file.old"; if kill "${stand_in:-}" 2>/dev/null; then wait; fi' EXIT
 cat >"$file.new"
-if cmp -s "$file.new" "/proc/$old/exe"; then echo "runs it already"; exit; fi
+if cmp -s "$file.new" "/proc/$old/exe"; then echo "already up to date"; exit; fi
 if $has_stand_in; then
     stand_in &
     stand_in=$!
@@ -58,13 +58,13 @@ fi
 cp "/proc/$old/exe" "$file.old"
 chmod 755 "$file.new" "$file.old"
 sync "$file.new" "$file.old"
-"$file.new" version >/dev/null || fail "the new binary does not run there; nothing was changed"
-! $has_stand_in || { sleep 1; kill -0 "$stand_in"; } || fail "nothing answers for the agent meanwhile; nothing was changed"
+"$file.new" version >/dev/null || fail "the new binary does not run on that node; nothing was changed"
+! $has_stand_in || { sleep 1; kill -0 "$stand_in"; } || fail "the stand-in for the agent failed to start; nothing was changed"
 mv "$file.new" "$file"
 restart
 if comes_up; then sync "${file%/*}"; echo upgraded; exit; fi
 mv "$file.old" "$file"
 restart
-why="the new agent did not come up within $limit s ('journalctl -u skein' there says why)"
+why="the new agent did not start within $limit s (see 'journalctl -u skein' on that node)"
 limit=$((limit + 60))
-if comes_up; then fail "$why; the old one is back"; else fail "$why, and the old one does not either"; fi
+if comes_up; then fail "$why; rolled back to the old binary"; else fail "$why, and the old agent did not start after the rollback"; fi

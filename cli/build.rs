@@ -1,7 +1,46 @@
-//! Links the binary at a fixed address: a shim per pod would else have its own copy of every relocated page
+//! Embeds the commit, and links the binary at a fixed address: otherwise every pod's shim would have its own copy of each relocated page
 //! (docs/decisions/0011).
+
+use std::path::Path;
+use std::process::Command;
+
+/// `git archive` replaces this with the commit (see `.gitattributes`).
+const ARCHIVED: &str = "$Format:%H$";
 
 fn main() {
     println!("cargo::rustc-link-arg-bins=-no-pie");
     println!("cargo::rerun-if-changed=build.rs");
+    let found = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
+    let is_hash = |text: &String| text.len() >= 7 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if let Some(commit) = found.into_iter().find_map(|find| find().filter(is_hash)) {
+        println!("cargo::rustc-env=SKEIN_BUILD_COMMIT={commit:.7}");
+    }
+}
+
+fn from_git() -> Option<String> {
+    // Sources that were unpacked inside another repository do not have its commit.
+    if !Path::new("../.git").exists() {
+        return None;
+    }
+    let branch = git(&["symbolic-ref", "-q", "HEAD"]);
+    for name in ["HEAD", "reftable"].into_iter().chain(branch.as_deref()) {
+        let path = git(&["rev-parse", "--git-path", name])?;
+        // Cargo reruns on every build if a watched path is missing. A packed branch gets its file with the next commit.
+        let levels = if name.starts_with("refs/") { usize::MAX } else { 1 };
+        if let Some(existing) = Path::new(&path).ancestors().take(levels).find(|path| path.exists()) {
+            println!("cargo::rerun-if-changed={}", existing.display());
+        }
+    }
+    git(&["rev-parse", "HEAD"])
+}
+
+/// `cargo install --git` works without git installed, and names the checkout's directory after the commit.
+fn from_cargo_checkout() -> Option<String> {
+    let root = Path::new("..").canonicalize().ok().filter(|root| root.join(".cargo-ok").exists())?;
+    Some(root.file_name()?.to_str()?.to_owned())
+}
+
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
+    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
 }

@@ -263,9 +263,12 @@ enum Command {
     Completion(completion::Completion),
     /// Write the manual pages.
     Man(manual::Man),
-    /// Print the version.
+    /// Print the version and commit of this binary.
     Version,
 }
+
+/// The commit that this binary was built from, if `build.rs` found one.
+const COMMIT: Option<&str> = option_env!("SKEIN_BUILD_COMMIT");
 
 /// A command failed.
 #[derive(Debug, thiserror::Error)]
@@ -372,9 +375,10 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Version => {
             let (oldest, newest) = ::agent::cluster_versions();
             println!(
-                "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest})",
+                "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest}) commit {}",
                 env!("CARGO_PKG_VERSION"),
-                api::KUBERNETES_VERSION
+                api::KUBERNETES_VERSION,
+                COMMIT.unwrap_or("unknown")
             )
         }
     }

@@ -9,7 +9,6 @@ use testbed::small_image;
 use crate::services::sh;
 use crate::world::World;
 
-
 fn files(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release)
 }
@@ -48,32 +47,32 @@ fn shows_all(world: &World, release: &str) {
 
 /// Starts three agents on a release's data directories.
 fn open_stores(release: &str) -> World {
-        let world = World::untouched(3, &format!("released-{release}"));
-        for host in world.bed.hosts() {
-            let (inside, place) = (format!("{}/data", host.name()), host.data_path());
-            let args = ["--strip-components=2", "-C", place.to_str().unwrap(), "-x", &inside, "-Jf"];
-            unpack("tar", &args, &files(release).join("stores.tar.xz"));
-            host.start_agent().unwrap();
-        }
-        world.until("three voters have a leader", || {
-            let status = world.status(0).unwrap_or_default();
-            status["leader"].is_string() && status["voters"].as_array().is_some_and(|all| all.len() == 3)
-        });
-        shows_all(&world, release);
-        let newest = raft_store::Supported::OURS.newest.0;
-        world.until("the cluster is raised", || {
-            world.status(0).is_some_and(|status| status["version"]["cluster"] == newest)
-        });
+    let world = World::untouched(3, &format!("released-{release}"));
+    for host in world.bed.hosts() {
+        let (inside, place) = (format!("{}/data", host.name()), host.data_path());
+        let args = ["--strip-components=2", "-C", place.to_str().unwrap(), "-x", &inside, "-Jf"];
+        unpack("tar", &args, &files(release).join("stores.tar.xz"));
+        host.start_agent().unwrap();
+    }
+    world.until("three voters have a leader", || {
+        let status = world.status(0).unwrap_or_default();
+        status["leader"].is_string() && status["voters"].as_array().is_some_and(|all| all.len() == 3)
+    });
+    shows_all(&world, release);
+    let newest = raft_store::Supported::OURS.newest.0;
+    world.until("the cluster is raised", || {
+        world.status(0).is_some_and(|status| status["version"]["cluster"] == newest)
+    });
     world
 }
 
 fn restore_backup(release: &str, recovery_key: &str) -> World {
-        let world = World::bare(1, &format!("backup-{release}"));
-        let backup = unpack("xz", &["-dc"], &files(release).join("cluster.skein-backup.xz"));
-        std::fs::write(world.host(0).srv_path().join("state"), backup).unwrap();
-        let restore = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
-        world.host(0).command(restore).stdin(recovery_key).ok().unwrap();
-        shows_all(&world, release);
+    let world = World::bare(1, &format!("backup-{release}"));
+    let backup = unpack("xz", &["-dc"], &files(release).join("cluster.skein-backup.xz"));
+    std::fs::write(world.host(0).srv_path().join("state"), backup).unwrap();
+    let restore = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
+    world.host(0).command(restore).stdin(recovery_key).ok().unwrap();
+    shows_all(&world, release);
     world
 }
 
@@ -86,7 +85,10 @@ fn the_stores_of_1b41fc6_open_and_accept_writes() {
 
 #[test]
 fn the_backup_of_1b41fc6_is_restored() {
-    restore_backup("1b41fc6", "skein-recovery1.b16b2cdc2903f2be834b324de71b77e18cfe6ab05bce768bcf272276f0f88387");
+    restore_backup(
+        "1b41fc6",
+        "skein-recovery1.b16b2cdc2903f2be834b324de71b77e18cfe6ab05bce768bcf272276f0f88387",
+    );
 }
 
 #[test]
@@ -96,7 +98,10 @@ fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container(
     jane_logs_in(world, 1);
     let pull = "skopeo --insecure-policy copy -q --src-creds jane:example-password docker://registry.skein:5000/jane/note:1";
     let layer = "ca4bbc5671f5bd004a2ea051efccfd2ec35a365197d4e1e15c58a7e64b0e8ede";
-    assert_eq!(sh(world, 1, &format!("{pull} dir:/srv/note && tar -xzOf /srv/note/{layer} f")), "built-here\n");
+    assert_eq!(
+        sh(world, 1, &format!("{pull} dir:/srv/note && tar -xzOf /srv/note/{layer} f")),
+        "built-here\n"
+    );
 
     // The blobs of the pods' image are left out of the data.
     let tools = small_image::archive_of(&small_image::layer().unwrap(), "docker.io/library/tools:1").unwrap();

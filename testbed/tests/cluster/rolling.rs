@@ -52,7 +52,9 @@ fn a_binary_goes_to_every_machine_and_a_bad_one_to_none() {
     world.until("both are well", || sh(world, 0, "skein node ls").matches("alive").count() == 2);
     let said = upgrade("/srv/good");
     assert!(
-        said.ends_with("host2: upgraded\nNode 2 of 2, host1…\nhost1: upgraded\nAll 2 nodes run the new binary.\ncode 0\n"),
+        said.ends_with(
+            "host2: upgraded\nNode 2 of 2, host1…\nhost1: upgraded\nAll 2 nodes run the new binary.\ncode 0\n"
+        ),
         "{said}"
     );
     for host in [0, 1] {

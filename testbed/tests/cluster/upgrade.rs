@@ -2,6 +2,7 @@
 //!
 //! `scripts/released.sh` builds the old binary; `.ci/run long` does so first.
 
+#[path = "upgrade/stateful.rs"]
 mod stateful;
 
 use std::path::PathBuf;
@@ -87,7 +88,11 @@ fn until_vouched_for(world: &World, index: usize) {
     if world.status(other).unwrap()["version"]["cluster"] != 3 {
         return world.until("the node is recorded as running without its agent", || {
             let node = world.get(other, "node", world.host(index).name());
-            node["status"]["conditions"].as_array().into_iter().flatten().any(|one| one["reason"] == "AgentAway")
+            node["status"]["conditions"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|one| one["reason"] == "AgentAway")
         });
     }
     let line = format!("not dead node={}", world.host(index).name());
@@ -222,7 +227,13 @@ fn pods(world: &World, through: usize) -> Vec<Value> {
             "process": process.split_whitespace().nth(21),
         })
     };
-    list["items"].as_array().unwrap().iter().filter(|pod| pod["status"]["phase"] == "Running").map(kept).collect()
+    list["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|pod| pod["status"]["phase"] == "Running")
+        .map(kept)
+        .collect()
 }
 
 /// Everybody takes writes, and everybody shows them.
@@ -279,7 +290,8 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
         upgrade(world, &pods_before);
         let newest = raft_store::Supported::OURS.newest.0;
         world.until("the cluster version is raised", || {
-            (0..HOSTS).all(|index| world.status(index).is_some_and(|status| status["version"]["cluster"] == newest))
+            (0..HOSTS)
+                .all(|index| world.status(index).is_some_and(|status| status["version"]["cluster"] == newest))
         });
         drop(going);
         requests.join().unwrap()
@@ -335,7 +347,8 @@ fn upgrades_one_node_and_rolls_back(release: &str) {
     let world = released(release);
     start_pods(&world);
     let (before, index) = (pods(&world, 0), (leader(&world) + 1) % HOSTS);
-    let _stand_in = (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
+    let _stand_in =
+        (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
     upgrade(&world, index, true);
     write_through_all(&world, 0);
     install(&world, index, OLD);

@@ -17,26 +17,34 @@ pub fn start(world: &World) -> usize {
     work["nodeName"] = json!(world.host(1).name());
     work["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     work["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
-    world.apply(0, &json!({
-        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "work"},
-        "spec": {"completions": 2, "backoffLimit": 1, "template": {"spec": work}},
-    }));
+    world.apply(
+        0,
+        &json!({
+            "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "work"},
+            "spec": {"completions": 2, "backoffLimit": 1, "template": {"metadata": {"labels": {"app": "work"}}, "spec": work}},
+        }),
+    );
     let mut db = pod("db", "exec sleep 100000", "Always")["spec"].take();
     db["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
-    world.apply(0, &json!({
-        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
-        "spec": {
-            "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
-            "template": {"metadata": {"labels": {"app": "db"}}, "spec": db},
-            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
-        },
-    }));
+    world.apply(
+        0,
+        &json!({
+            "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
+            "spec": {
+                "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
+                "template": {"metadata": {"labels": {"app": "db"}}, "spec": db},
+                "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+            },
+        }),
+    );
     sh(world, 0, "skein run -d --name kept -v notes:/notes small:1 sleep 100000");
     world.until("the pods run", || ["db-0", "kept"].iter().all(|name| world.phase(0, name) == "Running"));
     sh(world, 0, "skein exec db-0 -- sh -c 'echo in-claim >/data/f'");
     sh(world, 0, "skein exec kept -- sh -c 'echo in-volume >/notes/f; echo in-layer >/f'");
-    world.until("the Job's third pod runs", || world.get(0, "job", "work")["status"]["ready"] == 1 && counts(world) == [1, 1, 1]);
+    world.until("the Job's third pod runs", || {
+        counts(world) == [1, 1, 1] && world.running(0, "work").len() == 1
+    });
     3
 }
 

@@ -123,7 +123,7 @@ fn true_state(cluster: &MemberContext, node: &Object, short: Option<&str>) -> Ob
     let capacity = capacity();
     new.set(&["status", "capacity"], capacity.clone());
     new.set(&["status", "allocatable"], capacity);
-    new.set(&["status", "nodeInfo"], info());
+    new.set(&["status", "nodeInfo"], info(cluster.config.commit));
     let address = cluster.identity.member.address.ip().to_string();
     new.set(
         &["status", "addresses"],
@@ -246,7 +246,7 @@ fn capacity() -> Value {
     json!({"cpu": cpus().to_string(), "memory": format!("{}Ki", memory_bytes() >> 10), "pods": PODS.to_string()})
 }
 
-fn info() -> Value {
+fn info(commit: Option<&str>) -> Value {
     let uname = nix::sys::utsname::uname().ok();
     let text = |field: Option<&std::ffi::OsStr>| {
         field.map(|text| text.to_string_lossy().into_owned()).unwrap_or_default()
@@ -260,11 +260,13 @@ fn info() -> Value {
         .to_string();
     let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_string();
     let version = env!("CARGO_PKG_VERSION");
+    // Every release overwrites `nodeInfo`, so a rollback leaves no stale commit behind.
+    let build = commit.map(|commit| format!("+{commit}")).unwrap_or_default();
     json!({
         "architecture": "amd64", "operatingSystem": "linux", "osImage": name,
         "kernelVersion": text(uname.as_ref().map(|uname| uname.release())),
         "kubeletVersion": format!("{}+skein-{version}", api::KUBERNETES_VERSION), "kubeProxyVersion": "",
-        "containerRuntimeVersion": format!("skein://{version}"),
+        "containerRuntimeVersion": format!("skein://{version}{build}"),
         "machineID": machine_id, "systemUUID": "", "bootID": "",
     })
 }

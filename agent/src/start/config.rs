@@ -35,6 +35,8 @@ pub struct Config {
     pub certificate_lifetime: Duration,
     /// How often the replicas' states are compared while this machine leads.
     pub compare_states: Duration,
+    /// The commit that the binary was built from, if known. Passed in so that a new commit does not rebuild this crate.
+    pub commit: Option<&'static str>,
 }
 
 impl Default for Config {
@@ -52,6 +54,7 @@ impl Default for Config {
             upstream_dns: Vec::new(),
             certificate_lifetime: crate::timing::CERTIFICATE_LIFETIME,
             compare_states: crate::timing::COMPARE_STATES,
+            commit: None,
         }
     }
 }

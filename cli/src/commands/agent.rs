@@ -95,6 +95,7 @@ impl Agent {
             upstream_dns: self.upstream_dns,
             certificate_lifetime: Duration::from_secs(self.certificate_lifetime_s),
             compare_states: Duration::from_secs(self.compare_states_s),
+            commit: super::COMMIT,
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         if self.stand_in {

@@ -302,7 +302,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         );
     }
     println!();
-    output::print(&members(&status));
+    output::print(&members(&status, None));
     Ok(())
 }
 
@@ -312,8 +312,10 @@ fn image_notes(response: &Value) -> Vec<String> {
     health.notes().into_iter().map(|(note, _)| note).collect()
 }
 
-fn members(status: &Value) -> String {
-    let headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from);
+/// The table of members. With the list of Nodes, it also shows the build that each one runs.
+fn members(status: &Value, nodes: Option<&Value>) -> String {
+    let mut headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from).to_vec();
+    headers.extend(nodes.into_iter().flat_map(|_| ["VERSION", "COMMIT"].map(String::from)));
     let rows: Vec<Vec<String>> = status["members"]
         .as_array()
         .into_iter()
@@ -322,7 +324,9 @@ fn members(status: &Value) -> String {
             let text = |field: &str| member[field].as_str().unwrap_or("").to_string();
             let full = if member["diskFull"] == true { ", disk full" } else { "" };
             let state = format!("{}{full}", text("state"));
-            vec![text("name"), state, text("role"), text("address"), text("podCIDR")]
+            let mut row = vec![text("name"), state, text("role"), text("address"), text("podCIDR")];
+            row.extend(nodes.into_iter().flat_map(|nodes| node::build_of(nodes, &text("name"))));
+            row
         })
         .collect();
     output::layout(&headers, &rows)

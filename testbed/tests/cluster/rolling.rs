@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::services::sh;
-use crate::upgrade::start;
+use crate::upgrade::{builds, start};
 use crate::world::{World, app};
 
 const MARK: &str = "skein.dev/upgrading-until";
@@ -34,6 +34,10 @@ fn a_binary_goes_to_every_machine_and_a_bad_one_to_none() {
     world.until("they run", || world.running(0, "web").len() == 2);
     let containers = || [0, 1].map(|host| sh(world, host, "grep -ls 'h[t]tpd' /proc/[0-9]*/cmdline | sort"));
     let before = containers();
+    let version = sh(world, 0, "skein version");
+    let commit = version.trim().rsplit_once(") commit ").unwrap().1.replace("unknown", "<unknown>");
+    assert_eq!(builds(world, 0), vec![format!("{} {commit}", env!("CARGO_PKG_VERSION")); 2]);
+    assert!(sh(world, 0, "skein node ls").lines().next().unwrap().ends_with("PODS"));
     sh(
         world,
         0,

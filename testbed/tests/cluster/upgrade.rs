@@ -112,6 +112,12 @@ fn is_whole(status: &Value) -> bool {
         && status["advice"].is_null()
 }
 
+/// "VERSION COMMIT" of each node, from `skein node ls -o wide`.
+pub fn builds(world: &World, through: usize) -> Vec<String> {
+    let table = world.run(through, &["skein", "node", "ls", "-o", "wide"]);
+    table.lines().skip(1).map(|row| row.split_whitespace().skip(5).collect::<Vec<_>>().join(" ")).collect()
+}
+
 fn leader(world: &World) -> usize {
     let status = world.status(0).unwrap();
     (0..HOSTS).find(|index| status["leader"] == world.host(*index).name()).unwrap()
@@ -264,6 +270,10 @@ fn upgrade_all(world: &World, release: &str, pods_before: &[Value]) {
         upgrade(world, index, round > 0 || release != FIRST);
         write_through_all(world, round);
         assert_eq!(pids(world), pids_before, "round {round}");
+        world.until("each node shows its own build", || {
+            builds(world, index).iter().filter(|build| *build == "0.1.0 <unknown>").count()
+                == HOSTS - round - 1
+        });
         if release != FIRST {
             stateful::assert_job_is_unchanged(world);
         }

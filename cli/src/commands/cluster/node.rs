@@ -20,7 +20,11 @@ const ATTEMPTS: usize = 5;
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// List the members with their state and role.
-    Ls,
+    Ls {
+        /// With 'wide', also show the version and commit that each node runs.
+        #[arg(short, long, value_name = "FORMAT", value_parser = ["wide"])]
+        output: Option<String>,
+    },
     /// Take a machine that will not come back off the member list; its key is refused from then on.
     Rm {
         /// The member's name.
@@ -67,7 +71,15 @@ pub enum Node {
 impl Node {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            Node::Ls => output::print(&members(&client.get("/skein/v1/cluster").await?)),
+            Node::Ls { output: wide } => {
+                let status = client.get("/skein/v1/cluster").await?;
+                let nodes = match wide {
+                    // From the local replica, like the status, so that it works without quorum.
+                    Some(_) => Some(client.get("/api/v1/nodes?resourceVersion=0").await?),
+                    None => None,
+                };
+                output::print(&members(&status, nodes.as_ref()));
+            }
             Node::Rm { name, force } => remove(client, &name, force).await?,
             Node::Drain { name, options } => drain(client, &name, &options).await?,
             Node::Undrain { name } => {
@@ -97,6 +109,15 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// The version and commit that a node last reported, as `skein://VERSION+COMMIT`. Releases before 0.2.0 report no commit.
+pub(super) fn build_of(nodes: &Value, name: &str) -> [String; 2] {
+    let node = nodes["items"].as_array().into_iter().flatten().find(|node| node["metadata"]["name"] == name);
+    let reported = node.and_then(|node| node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str());
+    let mut parts =
+        reported.and_then(|text| text.strip_prefix("skein://")).into_iter().flat_map(|text| text.split('+'));
+    [parts.next(), parts.next()].map(|part| part.unwrap_or("<unknown>").to_owned())
 }
 
 /// Warnings about the data that a reset would affect: from the agent if it runs, otherwise from its files.

@@ -1,12 +1,16 @@
-//! A million objects of 1 KB in one replica on real files: what they cost in memory, how long a snapshot holds the replica up, and how
-//! long a start takes. `cargo run --release -p raft-store --example million [DIRECTORY [OBJECTS [fill | killed | again]]]`; `fill` leaves the files,
-//! `killed` leaves them as they are right after the last write, with as much log past the snapshot as there is then, `again` starts from them.
+//! Benchmark of one replica on real files with a million objects of 1 KB: memory use, how long a snapshot
+//! blocks the replica, and startup time. It fails if memory use exceeds twice the size of the data. The test
+//! runs the same with fewer objects.
 //!
-//! Decides nothing; it prints what it measured, and fails where the memory is more than twice what is held. The test is the same with fewer.
+//! Usage: `cargo run --release -p raft-store --example million [DIRECTORY [OBJECTS [fill | killed | again]]]`
+//!
+//! - `fill` keeps the files.
+//! - `killed` keeps them as they are right after the last write, including the log that follows the snapshot.
+//! - `again` starts from the kept files.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
-    reason = "it measures time, and fails as a test does"
+    reason = "a benchmark: it measures time and fails like a test"
 )]
 
 use std::path::{Path, PathBuf};
@@ -97,14 +101,14 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
     }
     println!("the longest advance took {} ms", clock.longest_ms);
     let (now, most) = memory();
-    println!("resident after it {now} MB, at most {most} MB");
+    println!("resident memory afterwards {now} MB, peak {most} MB");
     bound(objects, most);
 }
 
 /// At most twice the objects' own bytes, beside the log and the history, which have bounds of their own.
 fn bound(objects: u64, most_mb: u64) {
     let allowed = 2 * objects / 1_000 + 50;
-    assert!(most_mb <= allowed, "{most_mb} MB for {objects} objects of 1 KB, {allowed} may be");
+    assert!(most_mb <= allowed, "{most_mb} MB for {objects} objects of 1 KB; the limit is {allowed} MB");
 }
 
 fn put(number: u64) -> Op {
@@ -135,9 +139,9 @@ fn reopen(directory: &Path, objects: u64) {
     });
     let replica = apply.unwrap().join().unwrap();
     assert_eq!(replica.view().len() as u64, objects);
-    println!("opened after {opened} ms, answering from all of it after {} ms", begun.elapsed().as_millis());
+    println!("opened after {opened} ms, serving all objects after {} ms", begun.elapsed().as_millis());
     let (now, most) = memory();
-    println!("resident after the start {now} MB, at most {most} MB; {} ms of processor", processor_ms());
+    println!("resident memory after startup {now} MB, peak {most} MB; {} ms of CPU time", processor_ms());
     bound(objects, most);
 }
 

@@ -1,9 +1,10 @@
-//! Which members should vote: one, three or five by how many may, spread over failure zones, the dead replaced.
+//! Chooses the voters: one, three or five, depending on the number of eligible nodes, spread across failure
+//! zones. Dead voters are replaced.
 //!
-//! Decides the next single change of members, or to whom leadership goes first, from what the leader sees now. A change is
-//! asked for only if a majority of the old and of the new voters acknowledges now. Who is to vote learns first (raft's short step
-//! between observing and voting), and is given up for another if it does not catch up. Must not decide who is alive nor who belongs to
-//! the cluster (both are handed in), and must not let deaths take three voters down to fewer: a majority of one is no majority.
+//! From the leader's current view, it picks the next single membership change or leadership transfer. A
+//! change is proposed only while a majority of both the old and the new voters is responding. A future voter
+//! first becomes a learner, and another node is chosen if it does not catch up. The caller supplies
+//! membership and liveness. Failures never shrink three voters to fewer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,34 +15,34 @@ use crate::timing;
 #[cfg(test)]
 mod tests;
 
-/// A member of the cluster, as far as voting goes.
+/// A node's eligibility as a voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The member.
+    /// The node's ID.
     pub id: NodeId,
-    /// Its failure zone; machines that say nothing share the zone "".
+    /// The node's failure zone. Nodes without one share the zone "".
     pub zone: String,
-    /// It may vote: nobody said `--no-voter`.
+    /// False if the node was started with `--no-voter`.
     pub may_vote: bool,
-    /// It should not now: it is being drained, its disk is full, or it cannot open the keyring yet. It counts as a machine all the same, and goes on voting while nobody
-    /// can take its place.
+    /// The node should not vote for now: it is being drained, its disk is full, or it cannot open the keyring
+    /// yet. It still counts towards the cluster size, and keeps its vote until another node can replace it.
     pub avoid_as_voter: bool,
-    /// It has been confirmed dead.
+    /// The node has been confirmed dead.
     pub dead: bool,
 }
 
-/// What should happen next.
+/// The autopilot's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// All is as it should be, or nothing can be done now.
+    /// No change is needed, or none is possible now.
     Nothing,
-    /// This leader is not to vote much longer: it hands over first.
+    /// Transfer leadership to this node, because the current leader should not remain a voter or leader.
     HandOver(NodeId),
-    /// All of these at once.
+    /// Apply these membership changes together.
     Change(Vec<MemberChange>),
 }
 
-/// How many members should vote, when `members` may.
+/// The target number of voters for `members` eligible nodes.
 pub fn wanted_voters(members: usize, pinned: Option<usize>) -> usize {
     let by_rule = match members {
         0..=2 => 1,
@@ -51,40 +52,43 @@ pub fn wanted_voters(members: usize, pinned: Option<usize>) -> usize {
     pinned.map_or(by_rule, |pinned| pinned.min(members.max(1)))
 }
 
-/// The autopilot's memory: since when who is dead or learns, and what the log held a moment ago. Begins anew with each leadership.
+/// The autopilot's state: how long nodes have been dead or learners, and recent log positions. Each new
+/// leader starts with a fresh one.
 #[derive(Clone, Debug, Default)]
 pub struct Autopilot {
     dead_since: BTreeMap<NodeId, Millis>,
-    /// When each voter was last seen to have acknowledged anything. One whose disk hangs answers to pings all the same.
+    /// When each voter last acknowledged anything. A node whose disk hangs still responds to pings.
     heard: BTreeMap<NodeId, Millis>,
     learns_since: BTreeMap<NodeId, Millis>,
-    /// Who learned and did not catch up, and until when it is left in peace.
+    /// Learners that failed to catch up, and when they may be tried again.
     rests_until: BTreeMap<NodeId, Millis>,
-    /// Who said nothing while it learned first.
+    /// Learners that never responded during their first attempt.
     late: BTreeSet<NodeId>,
-    /// The log's end at a look at least `timing::CAUGHT_UP_MS` ago, and the look that will follow it.
+    /// The last log index at an evaluation at least `timing::CAUGHT_UP_MS` ago, and the sample that will
+    /// replace it.
     held: Option<(Millis, u64)>,
     next_held: Option<(Millis, u64)>,
 }
 
-/// All that one decision looks at.
+/// The inputs of one decision.
 struct Look<'a> {
     status: &'a Status,
     listed: BTreeMap<NodeId, &'a Candidate>,
-    /// Voters that are to be replaced: confirmed dead for long enough, or mute for longer.
+    /// Voters to replace: confirmed dead for long enough, or unresponsive for longer.
     lost: BTreeSet<NodeId>,
-    /// Learned in vain a while ago.
+    /// Nodes that recently failed to catch up as learners.
     resting: &'a BTreeMap<NodeId, Millis>,
     held: Option<u64>,
 }
 
 impl Autopilot {
-    /// A new leader's.
+    /// The state of a newly elected leader.
     pub fn new() -> Autopilot {
         Autopilot::default()
     }
 
-    /// The next step. `members` are those who joined and were not removed; `pinned` is an operator's count.
+    /// Returns the next step. `members` are the nodes that have joined and not been removed. `pinned` is the
+    /// voter count set by an operator.
     pub fn next(
         &mut self,
         now: Millis,
@@ -114,12 +118,12 @@ impl Autopilot {
         step.unwrap_or(Next::Nothing)
     }
 
-    /// Whether this member learned in vain a moment ago, so that others are taken.
+    /// Whether this node recently failed to catch up as a learner, so that others are preferred.
     pub fn rests(&self, id: NodeId) -> bool {
         self.rests_until.contains_key(&id)
     }
 
-    /// A learner is to catch up within a time. One that does not goes back to observing, and another is taken.
+    /// Times out learners that do not catch up. They become observers again, and another node is tried.
     fn rest(&mut self, now: Millis, status: &Status) {
         self.rests_until.retain(|_, until| *until > now);
         self.learns_since.retain(|id, _| status.learners.contains(id));
@@ -132,7 +136,8 @@ impl Autopilot {
             };
             let holds = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
             if now.since(since) >= limit_ms && !holds && !self.rests_until.contains_key(id) {
-                // Who says nothing may only be starting, or on its way into this cluster epoch: it gets a second chance soon.
+                // An unresponsive node may only be starting, or joining this cluster epoch, so it gets a
+                // second chance soon.
                 let is_late = peer.is_none_or(|peer| !peer.recent_active) && self.late.insert(*id);
                 let rest_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_REST_MS };
                 self.rests_until.insert(*id, Millis(now.0 + rest_ms));
@@ -146,7 +151,7 @@ impl Autopilot {
         for id in dead {
             self.dead_since.entry(id).or_insert(now);
         }
-        // A look that finds somebody inactive says little: the mark is cleared at each quorum check.
+        // A single inactive sample means little, because Raft clears the flag at each quorum check.
         for (id, at) in &self.heard {
             if !status.voters.contains(id) && now.since(*at) >= timing::MUTE_VOTER_MS {
                 self.rests_until.insert(*id, Millis(now.0 + timing::PROMOTION_REST_MS));
@@ -170,7 +175,7 @@ impl Autopilot {
 }
 
 impl Look<'_> {
-    /// The step that brings the voters in line, if they are not.
+    /// The step towards the wanted voters, if they differ from the current ones.
     fn voters(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let now: BTreeSet<NodeId> = self.status.voters.iter().copied().collect();
         if *wanted == now || wanted.is_empty() {
@@ -179,7 +184,8 @@ impl Look<'_> {
         if wanted.contains(&self.status.id) {
             return self.change(&now, wanted);
         }
-        // A leader that is not to vote hands over to one that is; if none is a voter yet, they become voters first.
+        // A leader that is losing its vote transfers leadership to a wanted voter. If none is a voter yet,
+        // they are promoted first.
         let heirs = wanted.intersection(&now).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
         let held = |id: &&NodeId| self.peer(**id).map_or(0, |peer| peer.matched);
         match heirs.max_by_key(held) {
@@ -188,8 +194,8 @@ impl Look<'_> {
         }
     }
 
-    /// From one set of voters to another, if both have a majority that acknowledges now. Whoever comes in learns before, one after
-    /// the other; who goes observes again.
+    /// Moves from one set of voters to another, if a majority of both is responding. New voters first become
+    /// learners, one at a time. Removed voters become observers.
     fn change(&self, now: &BTreeSet<NodeId>, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let answers =
             |set: &BTreeSet<NodeId>| set.iter().filter(|id| self.acknowledges(**id)).count() * 2 > set.len();
@@ -209,13 +215,14 @@ impl Look<'_> {
         (!changes.is_empty()).then_some(Next::Change(changes))
     }
 
-    /// Only who is about to vote learns; all others observe.
+    /// Only nodes that are about to become voters are learners. All other non-voters are observers.
     fn learners(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let idle = self.status.learners.iter().find(|id| !wanted.contains(id))?;
         Some(Next::Change(vec![MemberChange::Remove(*idle)]))
     }
 
-    /// The voters that there should be. Who votes and lives goes on doing so wherever that makes no zone carry more.
+    /// Chooses the wanted voters. A live voter keeps its vote unless that would worsen the spread across
+    /// zones.
     fn choose(&self, pinned: Option<usize>) -> BTreeSet<NodeId> {
         let may = |id: &NodeId| self.listed.get(id).is_some_and(|candidate| candidate.may_vote);
         let avoid_as_voter = |id: &NodeId| self.is_avoided(*id);
@@ -232,10 +239,12 @@ impl Look<'_> {
         let lost = |id: &NodeId| self.lost.contains(id);
         let voters = || self.status.voters.iter().copied().filter(may);
         let kept = voters().filter(|id| avoid_as_voter(id) && !lost(id)).chain(voters().filter(lost));
-        // Nor by a member that was removed, or that came back as another: it leaves when somebody comes.
+        // Removed or re-identified nodes do not shrink the set either: they stay until a replacement is
+        // available.
         let gone = self.status.voters.iter().copied().filter(|id| !self.listed.contains_key(id) && size >= 3);
         let mut chosen = self.spread(usable, size);
-        // Three do not become fewer by deaths, nor by drains: these keep their places until somebody can take them.
+        // Failures and drains never shrink three voters to fewer: these keep their votes until they can be
+        // replaced.
         for voter in kept.chain(gone) {
             if chosen.len() < size {
                 chosen.insert(voter);
@@ -248,7 +257,8 @@ impl Look<'_> {
         self.listed.get(&id).is_some_and(|candidate| candidate.avoid_as_voter)
     }
 
-    /// Who is to be avoid_as_voter, and votes because nobody can take its place, need not lead.
+    /// Transfers leadership away from an `avoid_as_voter` node that keeps its vote only because it has no
+    /// replacement.
     fn spare_the_leader(&self) -> Option<Next> {
         let others = self.status.voters.iter().copied().filter(|id| *id != self.status.id);
         let fit =
@@ -258,13 +268,13 @@ impl Look<'_> {
         heir.map(Next::HandOver)
     }
 
-    /// The largest odd count that the living can fill; three stay three.
+    /// The largest odd number of voters that the live nodes can provide. Three never shrinks to one.
     fn size(&self, wanted: usize, living: usize) -> usize {
         let stays = |size: usize| size == 3 && self.status.voters.len() >= 3 && !planted!(SingleVoterShrink);
         [7, 5, 3].into_iter().find(|size| *size <= wanted && (living >= *size || stays(*size))).unwrap_or(1)
     }
 
-    /// `size` of these: this leader first, then whoever's zone carries the least.
+    /// Picks `size` of these nodes: the leader first, then always one from the zone with the fewest voters.
     fn spread(&self, mut usable: Vec<NodeId>, size: usize) -> BTreeSet<NodeId> {
         let mut chosen = BTreeSet::new();
         let mut carried: BTreeMap<&str, usize> = BTreeMap::new();
@@ -298,14 +308,14 @@ impl Look<'_> {
         self.status.learners.contains(&id)
     }
 
-    /// A member that does not vote and could: it is ready, or it may try.
+    /// Whether a non-voter can be promoted: it has caught up, or may try to.
     fn may_come(&self, id: NodeId) -> bool {
         let dead = self.listed.get(&id).is_none_or(|candidate| candidate.dead);
         self.could_vote(id) || (!dead && !self.resting.contains_key(&id))
     }
 
-    /// A learner that lives and holds what the log held a moment ago. (raft counts a newcomer as active before it has said
-    /// anything: only what it holds shows that it is there.)
+    /// Whether a learner is alive and has caught up with a recent log index. raft-rs marks a new peer active
+    /// before it has responded, so only its match index proves that it is reachable.
     fn could_vote(&self, id: NodeId) -> bool {
         let dead = self.listed.get(&id).is_none_or(|candidate| candidate.dead);
         let ready = self.peer(id).is_some_and(|peer| holds(peer, self.held));

@@ -1,5 +1,5 @@
-//! Judges of histories, apart from the code under test: the simulator and the chaos tests on real processes share them.
-//! Decides only whether a history could be. Must not be used by anything that runs in a cluster.
+//! Consistency checkers for recorded histories, shared by the simulator and the chaos tests. They are
+//! independent of the code under test and are not used in production.
 
 pub mod linear;
 pub mod watch;

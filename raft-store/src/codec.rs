@@ -1,5 +1,5 @@
-//! Decides how commands and state become bytes: `bincode` 2 behind this one module, versioned and always decoded
-//! with a size limit. Must not be bypassed: nothing else in the crate names bincode's functions.
+//! Versioned serialization of commands and state. All `bincode` calls in the crate go through this module, so
+//! decoding always has a size limit.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::version::{Supported, Version};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Written by a newer version.
-    #[error("version {0} is newer than this binary knows; upgrade skein on this machine")]
+    #[error("format version {0} is newer than this binary supports; upgrade skein on this node")]
     Version(u8),
     /// A command that a newer cluster version brought.
     #[error(
-        "it needs cluster version {needed}, and this binary supports up to {newest}; upgrade skein on this machine"
+        "the data requires cluster version {needed}, but this binary supports up to {newest}; upgrade skein on this node"
     )]
     ClusterVersion {
         /// The version that brought it.
@@ -29,10 +29,10 @@ pub enum CodecError {
         newest: Version,
     },
     /// Not decodable, or longer than the limit.
-    #[error("the bytes cannot be decoded: {0}")]
+    #[error("cannot decode the data: {0}")]
     Malformed(String),
     /// Something follows the end.
-    #[error("{0} bytes follow the end")]
+    #[error("{0} unexpected trailing bytes")]
     Trailing(usize),
 }
 
@@ -59,14 +59,14 @@ pub(crate) fn decode_command_for(bytes: &[u8], newest: Version) -> Result<Comman
     let command = decode::<Command, { limits::COMMAND_CLAIM }>(rest)?;
     match command.needs() == needed {
         true => Ok(command),
-        false => Err(CodecError::Malformed(format!("not a command of cluster version {needed}"))),
+        false => Err(CodecError::Malformed(format!("not a valid command in cluster version {needed}"))),
     }
 }
 
 /// Appends a value's encoding. Our own types hold nothing that can fail to encode.
 pub(crate) fn encode_into<T: Encode>(value: &T, bytes: &mut Vec<u8>) {
     bincode::encode_into_std_write(value, bytes, bincode::config::standard())
-        .expect("plain data into a vector always encodes");
+        .expect("encoding plain data into a vector cannot fail");
 }
 
 /// What the bytes that are there hold of something.

@@ -1,6 +1,7 @@
-//! Decides what can be said to the store: the closed list of commands and of their answers.
-//! These types are in the log for ever: they gain variants at their end and never change.
-//! Must not decide what a command does (`state::apply`) nor how it is proposed (`replica::proposals`).
+//! The store's commands and their results. `state::apply` executes commands and `replica::proposals` proposes
+//! them.
+//!
+//! These types are persisted in the log: add variants only at the end, and never change existing ones.
 
 use std::sync::Arc;
 
@@ -226,44 +227,46 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum Refusal {
     /// Too many bytes wait for their commit.
-    #[error("too many writes are waiting for a majority's disks; try again shortly")]
+    #[error("too many writes are waiting to be synced by a quorum; try again shortly")]
     Busy,
     /// The leader is handing over.
-    #[error("the leader is handing over to another machine; try again shortly")]
+    #[error("the leader is transferring leadership to another node; try again shortly")]
     HandingOver,
     /// A key, a value, or the whole is too long, or the key is empty.
     #[error(
-        "a key is empty or longer than 4 KiB, a value longer than 2 MiB, or the whole request longer than 4 MiB; make it smaller"
+        "invalid request size: a key must be 1 byte to 4 KiB, a value at most 2 MiB, and the whole request at most 4 MiB"
     )]
     TooLarge,
     /// Only the replica itself proposes epochs.
-    #[error("epochs are proposed by the leader's replica itself; leave this command out")]
+    #[error("only the leader's replica can propose an epoch; omit this command")]
     NotForDrivers,
     /// One membership change at a time.
-    #[error("another membership change is under way; wait until it has finished")]
+    #[error("another membership change is in progress; wait until it has finished")]
     ChangeInProgress,
     /// The change is empty, contradicts itself, or leaves no voter.
-    #[error("the membership change is empty, names a member twice, or leaves no voter; correct it")]
+    #[error("invalid membership change: it is empty, lists a node twice, or leaves no voter")]
     BadChange,
     /// A leader does not remove or demote itself.
     #[error("the leader cannot remove or demote itself; transfer leadership first")]
     LeaderWouldLeave,
     /// raft dropped the change in favour of another one.
-    #[error("the membership change was overtaken by another one; look at the members and try again")]
+    #[error("the membership change was superseded by another one; check the current members and try again")]
     Overtaken,
     /// The leader's disk has no room.
     #[error(
-        "the leader's disk is full: nothing is written until there is room, what was written is safe. Free some space on it"
+        "the leader's disk is full: writes are rejected, but existing data is safe. Free some space on the leader"
     )]
     DiskFull,
     /// Not every member's binary knows it.
     #[error(
-        "this needs a newer cluster version than the cluster has or this machine supports: upgrade skein on all members; 'skein cluster status' names who is missing"
+        "this requires a newer cluster version than the cluster has or this node supports: upgrade skein on all nodes; 'skein \
+         cluster status' lists the nodes to upgrade"
     )]
     Version,
     /// The state is as big as it may be.
     #[error(
-        "the cluster's objects take 1.5 GiB, which is all that they may: nothing is added until some are deleted, which goes on, as do changes of what is there"
+        "the cluster's objects have reached the storage limit of 1.5 GiB: delete some before creating more. Updates and \
+         deletions still work"
     )]
     Full,
 }

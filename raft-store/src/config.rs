@@ -1,5 +1,4 @@
-//! Decides what a replica may be told from outside. Must not hold anything that replicas have to agree on:
-//! limits that shape the replicated state are constants in `limits`.
+//! Configuration of one replica. Limits that all replicas must agree on are constants in `limits` instead.
 
 use crate::ids::{ClusterId, NodeId};
 use crate::version::Supported;

@@ -1,6 +1,5 @@
-//! Whether replicas still are the same: hashes of what they had applied at equal places, compared.
-//! Decides which places are remembered, and which replica is the odd one. Must not write anything: marks are kept in memory, beside
-//! the state and not in it, so that comparing costs the store nothing.
+//! Detects diverged replicas by comparing their state hashes at equal log indexes. The hashes are kept in
+//! memory, outside the replicated state, so a comparison causes no writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! Decides what the log may ask of a disk: a flat directory of named files, with durability said explicitly.
-//! What is assumed: after `sync` returned, the file's bytes survive a power cut; after `sync_dir` returned, so do
-//! names; a write that was not synced may survive in any part. A failed sync is never tried again.
-//! Must not know what the files hold.
+//! The `Disk` trait that the log writes to: a flat directory of named files with explicit syncs.
+//!
+//! The log assumes that file contents survive a power loss after `sync` returns, and file names after
+//! `sync_dir` returns. Any part of an unsynced write may or may not survive. A failed sync is never retried.
 
 use std::io;
 
@@ -95,10 +95,10 @@ impl DiskError {
 fn hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "; free some space and start the agent again"
+            "; free some space and restart the agent"
         }
         io::ErrorKind::PermissionDenied => "; run the agent as the owner of its data directory",
-        io::ErrorKind::ReadOnlyFilesystem => "; mount the filesystem writable and start the agent again",
+        io::ErrorKind::ReadOnlyFilesystem => "; mount the filesystem read-write and restart the agent",
         _ => "",
     }
 }

@@ -1,4 +1,4 @@
-//! Decides nothing: the closed lists of what goes into a replica and what comes out of it.
+//! The inputs that a replica accepts and the effects that it returns.
 
 use crate::command::{Command, Outcome};
 use crate::consistency::Marks;
@@ -146,7 +146,7 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFailure {
     /// No leader confirmed it in time.
-    #[error("no leader confirmed the read within 3 s; ask for possibly old state, or try again")]
+    #[error("no leader confirmed the read within 3 s; try again, or request a stale read")]
     Timeout,
 }
 
@@ -240,7 +240,7 @@ pub enum Fatal {
     #[error("the store's log failed: {0}")]
     Log(#[from] crate::log::LogError),
     /// The log holds a command of a newer version.
-    #[error("log entry {index} cannot be applied: {source}")]
+    #[error("cannot apply log entry {index}: {source}")]
     Command {
         /// The entry.
         index: u64,
@@ -249,7 +249,7 @@ pub enum Fatal {
     },
     /// The leader's state is of a cluster version that this binary does not take part in.
     #[error(
-        "the cluster is at version {cluster}, and this binary supports {} to {}; run a binary that supports version {cluster}",
+        "the cluster is at version {cluster}, but this binary supports {} to {}; run a binary that supports version {cluster}",
         supported.oldest, supported.newest
     )]
     ClusterVersion {
@@ -260,9 +260,9 @@ pub enum Fatal {
     },
     /// The leader holds this replica's promise for entries that its disk does not have.
     #[error(
-        "the leader knows that this machine had stored log entries up to {promised}, but its disk ends at {last}: the disk \
-         was rolled back or replaced. At its next start the agent asks the others to take it back under a new identity; if they do \
-         not, run `skein node rm` for it on another member, `skein node reset` here, and join again, but not where this is the newest state that is left"
+        "this node acknowledged log entries up to {promised}, but its log ends at {last}: the disk was rolled back or replaced. \
+         At its next start the agent tries to rejoin under a new identity. If that fails, run `skein node rm` for this node on \
+         another node, run `skein node reset` here, and join again. Do not reset this node if it has the newest surviving state"
     )]
     RolledBack {
         /// The last index here.

@@ -1,9 +1,10 @@
-//! Feeds: how a member that does not vote gets what the voters have committed, from any member that has applied it.
+//! Feeds replicate committed entries to observers (non-voting nodes) from any node that has applied them. The
+//! sending node is the *feeder*.
 //!
-//! Here is what two ends of a feed say to each other. `serve` decides what a feeder sends to whom, `follow` whom an observer asks,
-//! when it leaves a feeder, and whether a batch fits its log. Only entries that the feeder has committed and applied are fed, so
-//! nothing fed is ever taken back. Must not touch raft (`replica::feeding` does), and must not trust a place that the other end
-//! names: each batch says what it follows. Bytes: docs/formats/raft-store.md; why: docs/decisions/0109.
+//! This module defines the messages. `serve` is the feeder's side, `follow` is the observer's side, and
+//! `replica::feeding` connects both to Raft. Only committed and applied entries are sent, so nothing is ever
+//! rolled back. Each batch names the entry that precedes it, so neither side has to trust the other's
+//! position. The wire format is in docs/formats/raft-store.md and the rationale in docs/decisions/0109.
 
 pub(crate) mod follow;
 pub(crate) mod growing;
@@ -20,21 +21,21 @@ use crate::codec::{self, CodecError};
 use crate::ids::NodeId;
 use crate::limits;
 
-/// Whose raft messages are ours: the append that a fed batch becomes comes from here, and raft's answer goes here.
+/// The pseudo node ID of a feed. Appends built from feed batches come from it, and Raft's responses go to it.
 pub(crate) const FEED: u64 = u64::MAX;
-/// Terms and indexes beyond this are nonsense that could overflow.
+/// Larger terms and indexes are invalid and could overflow.
 const SANE: u64 = u64::MAX / 4;
 
-/// What a feed brings.
+/// The part of the state that a feed replicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Scope {
-    /// Everything.
+    /// The whole state.
     Full,
-    /// What one node needs. Not served by this version.
+    /// Only what one node needs. Not supported in this version.
     Node,
 }
 
-/// A place in the applied log, and the state's hash there.
+/// A position in the applied log, with the state hash at that position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Place {
     pub(crate) index: u64,
@@ -42,20 +43,20 @@ pub(crate) struct Place {
     pub(crate) hash: [u8; 32],
 }
 
-/// What the feeder knows of the cluster, with everything it sends.
+/// The feeder's view of the cluster, included in everything it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct News {
-    /// Its term.
+    /// The feeder's term.
     pub(crate) term: u64,
-    /// Who leads, 0 if nobody that it knows.
+    /// The leader's ID, or 0 if it is unknown.
     pub(crate) leader: u64,
-    /// Its commit index.
+    /// The feeder's commit index.
     pub(crate) commit: u64,
-    /// How many feeds lie between it and a voter.
+    /// The number of feeds between the feeder and a voter.
     pub(crate) hops: u32,
 }
 
-/// One fed entry; its index follows from its place.
+/// One entry of a batch. Its position in the batch determines its index.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FedEntry {
     pub(crate) kind: u8,
@@ -64,31 +65,31 @@ pub(crate) struct FedEntry {
     pub(crate) context: Vec<u8>,
 }
 
-/// Entries in a row. Without entries and after index 0 it is only news.
+/// Consecutive entries. A batch with no entries that follows index 0 carries only the feeder's status.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Batch {
     pub(crate) news: News,
-    /// Index and term of the entry before.
+    /// The index and term of the preceding entry.
     pub(crate) after: (u64, u64),
     pub(crate) entries: Vec<FedEntry>,
-    /// The state's hash after the last of them, if the feeder remembers it.
+    /// The state hash after the last entry, if the feeder still has it.
     pub(crate) hash: Option<[u8; 32]>,
 }
 
-/// A whole state (`crate::snapshot`) in one message, as no version sends it any more.
+/// A snapshot (`crate::snapshot`) in a single message. No current version sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Picture {
     pub(crate) news: News,
     pub(crate) data: Vec<u8>,
 }
 
-/// A piece of a whole state (`crate::snapshot`), for who is too far behind.
+/// A chunk of a snapshot (`crate::snapshot`), for a node that is too far behind.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Piece {
     pub(crate) news: News,
-    /// Index and term of the last entry in the state.
+    /// The index and term of the snapshot's last entry.
     pub(crate) place: (u64, u64),
-    /// From 0.
+    /// The chunk's number, starting at 0.
     pub(crate) number: u64,
     pub(crate) last: bool,
     /// CRC32C of the data.
@@ -96,67 +97,69 @@ pub(crate) struct Piece {
     pub(crate) data: Vec<u8>,
 }
 
-/// What whoever is sent a state in pieces wants.
+/// The receiver's response to a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Want {
-    /// The next ones.
+    /// Send the next chunks.
     More,
-    /// What is missing before the one that came.
+    /// Resend the chunks that are missing before the one just received.
     Missing,
-    /// Nothing: the disk has no room for it.
+    /// Stop: the disk has no space for the snapshot.
     Room,
 }
 
-/// Why there is no feed.
+/// Why a subscription was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Reason {
-    /// As many feeds as the feeder may have.
+    /// The feeder has reached its subscriber limit.
     Full,
-    /// The feeder does not have what the asker has, or hears of no leader itself.
+    /// The feeder is behind the subscriber, or has no contact with a leader.
     Behind,
-    /// The scope is not served by this version.
+    /// This version does not support the scope.
     ScopeNotServed,
-    /// The state's hash differs at the subscriber's place.
+    /// The state hashes differ at the subscriber's position.
     Diverged,
 }
 
-/// What the two ends of a feed say. The type is on the wire: it gains variants at its end and never changes.
+/// The messages of a feed. This is a wire format: add variants only at the end, and never change existing
+/// ones.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Feed {
-    /// "Feed me from this place on."
+    /// Requests a feed from this position.
     Subscribe { scope: Scope, from: Place },
-    /// Entries, or only news.
+    /// Entries, or only the feeder's status.
     Batch(Batch),
-    /// Not sent, and refused.
+    /// Obsolete: never sent, and rejected if received.
     Snapshot(Picture),
-    /// What is durable here. `fits` is false where a batch did not follow on that.
+    /// The subscriber's durable index. `fits` is false if a batch did not continue from it.
     Ack { index: u64, fits: bool },
-    /// "Not by me": ask one of the others.
+    /// Rejects a subscription and suggests other feeders.
     Refused { reason: Reason, others: Vec<NodeId> },
-    /// "I am fed by somebody else", or "no more from me".
+    /// Ends the feed. Either side can send it.
     Leave,
-    /// A read of the asker's, which the leader is to confirm.
+    /// Requests a read index, which the leader must confirm.
     AskIndex { boot: u64, counter: u64 },
-    /// Whoever has applied this index sees all that was acknowledged when it was asked.
+    /// The read index. Once it is applied, every write acknowledged before the request is visible.
     Index { boot: u64, counter: u64, index: u64 },
-    /// Of a state to begin with.
+    /// A chunk of the snapshot that starts the feed.
     Piece(Piece),
-    /// So many pieces of the state at this index were taken.
+    /// The number of chunks received of the snapshot at this index.
     Took { index: u64, pieces: u64, want: Want },
-    /// "A read waits for this index": what reaches it is not to be gathered first.
+    /// A read is waiting for this index: send entries up to it without batching.
     Hurry { index: u64 },
-    /// A leader's word to a voter or learner: "my log begins after `base`, and you lack more". In its term.
+    /// Tells a voter or learner that the leader's log starts after `base`, so it needs a snapshot. `term` is
+    /// the leader's term.
     Lacks { term: u64, base: u64 },
 }
 
-/// A feed's message, encoded.
+/// Encodes a feed message.
 pub(crate) fn encode(feed: &Feed) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(feed.room());
     codec::encode_into(feed, &mut bytes);
     bytes
 }
 
-/// The message again. Never panics; what it claims is bounded by its bytes.
+/// Decodes a feed message. It never panics, and allocations are bounded by the input's length.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Feed, CodecError> {
     match bytes.len() {
         ..=0x8000 => codec::decode::<Feed, { 1 << 20 }>(bytes),
@@ -165,7 +168,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Feed, CodecError> {
 }
 
 impl Feed {
-    /// What its encoding takes, or a little more.
+    /// An upper bound on the encoded size.
     fn room(&self) -> usize {
         let entry = |entry: &FedEntry| 24 + entry.data.len() + entry.context.len();
         let data = match self {
@@ -202,7 +205,7 @@ impl News {
 }
 
 impl Piece {
-    /// Whether its numbers make sense together, and its bytes are those that were sent.
+    /// Whether the fields are consistent and the checksum matches.
     pub(crate) fn is_sound(&self) -> bool {
         let (index, term) = self.place;
         let placed = index > 0 && index <= self.news.commit && term > 0 && term <= self.news.term;
@@ -211,17 +214,17 @@ impl Piece {
 }
 
 impl Batch {
-    /// Only news.
+    /// Whether the batch carries only the feeder's status.
     pub(crate) fn is_news(&self) -> bool {
         self.entries.is_empty() && self.after.0 == 0
     }
 
-    /// The last index in it.
+    /// The index of the batch's last entry.
     pub(crate) fn end(&self) -> u64 {
         self.after.0 + self.entries.len() as u64
     }
 
-    /// Whether its numbers make sense together: what raft would trust without looking.
+    /// Whether the indexes and terms are consistent, which Raft would not check.
     pub(crate) fn is_sound(&self) -> bool {
         if !self.news.is_sane() || self.is_news() {
             return self.news.is_sane();

@@ -1,5 +1,5 @@
-//! Decides how the `Disk` operations map to files of one directory: modes 0600 and 0700, a lock so that two agents
-//! never share it, fdatasync. Must not retry anything, least of all a sync.
+//! Implements `Disk` on the files of one directory, with modes 0600 and 0700, `fdatasync`, and a lock that
+//! keeps out a second agent. Failed operations, especially syncs, are never retried.
 
 mod through;
 
@@ -31,7 +31,7 @@ pub struct FileDisk {
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
     /// It can be neither found nor made, or its lock file cannot be opened.
-    #[error("the store's directory {directory} cannot be opened: {source}")]
+    #[error("cannot open the store directory {directory}: {source}")]
     Directory {
         /// The directory.
         directory: PathBuf,
@@ -40,7 +40,7 @@ pub enum FileDiskError {
     },
     /// Another process holds it.
     #[error(
-        "the store's directory {directory} is in use by another process; stop the other agent, or give this one its own --data"
+        "the store directory {directory} is in use by another process; stop the other agent, or give this one its own --data"
     )]
     InUse {
         /// The directory.
@@ -220,7 +220,7 @@ impl Disk for FileDisk {
 
     fn room(&self) -> Result<u64, DiskError> {
         let found = rustix::fs::fstatvfs(&self.lock).map_err(|errno| {
-            DiskError::new("asking for the room", &self.directory.display().to_string(), errno.into())
+            DiskError::new("free space check", &self.directory.display().to_string(), errno.into())
         })?;
         // Agents run as root, who may use what filesystems keep for it: by ext4's default a twentieth of the disk.
         Ok(found.f_bfree.saturating_mul(found.f_frsize))

@@ -1,7 +1,8 @@
-//! Doors for the fuzzer to this crate's decoders: real encodings to begin with, and what must hold for any bytes.
-//! Decides what a decoder owes: no panic, and what it takes it gives back. Must not be used by anything that runs in a cluster.
+//! Fuzz targets and seed inputs for this crate's decoders: no input may cause a panic, and accepted input
+//! must survive a round trip.
 //!
-//! Where a checksum would refuse nearly every change, the bytes are judged twice: as they are, and with checksums that fit.
+//! Where a checksum would reject almost every mutation, the input is tested twice: unchanged, and with
+//! corrected checksums.
 
 use prost::Message as _;
 use raft::eraftpb::{Entry as LogEntry, EntryType, HardState, Message, MessageType};
@@ -88,7 +89,7 @@ fn check_context(bytes: &[u8]) -> Result<bool, String> {
 }
 
 fn same(is: bool, what: &str) -> Result<bool, String> {
-    if is { Ok(true) } else { Err(format!("{what} is another one after encoding and decoding")) }
+    if is { Ok(true) } else { Err(format!("{what} changed in an encode/decode round trip")) }
 }
 
 fn log_entries() -> Vec<LogEntry> {
@@ -185,7 +186,8 @@ fn check_log(bytes: &[u8]) -> Result<bool, String> {
     disk.create(&snapfile::name(1), 0).map_err(failed)?;
     disk.write_at(&snapfile::name(1), 0, &state).map_err(failed)?;
     let Ok(first) = recover::recover(&mut disk, &OWNER) else { return Ok(false) };
-    let second = recover::recover(&mut disk, &OWNER).map_err(|error| format!("opened once only: {error}"))?;
+    let second =
+        recover::recover(&mut disk, &OWNER).map_err(|error| format!("cannot be reopened: {error}"))?;
     let what = |found: &recover::Found| (found.last, found.base, found.next_sequence, found.chain);
     same(what(&first) == what(&second) && first.entries == second.entries, "a log")
 }

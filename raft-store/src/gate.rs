@@ -1,6 +1,6 @@
-//! Decides which messages raft may see. raft-rs obeys anyone and panics on nonsense, so whatever could make it panic,
-//! or is not the sender's to say, ends here. The reasons are in docs/decisions.
-//! Must not change anything: it reads raft's state and answers.
+//! Validates messages before Raft sees them. raft-rs trusts every sender and panics on malformed input, so
+//! malformed and unauthorized messages are rejected here. The checks only read Raft's state. See
+//! docs/decisions for the rationale.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{INVALID_ID, RawNode, StateRole};
@@ -12,32 +12,32 @@ use crate::snapshot;
 use crate::state::State;
 use crate::storage::Memory;
 
-/// raft's mark on the vote request of a leadership transfer.
+/// The context that raft-rs sets on the vote request of a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
-/// Terms and indexes beyond this are nonsense that could overflow.
+/// Larger terms and indexes are invalid and could overflow.
 const SANE: u64 = u64::MAX / 4;
 
-/// What the gate says.
+/// The result of validating a message.
 pub(crate) enum Verdict {
-    /// Give it to raft.
+    /// Pass the message to Raft.
     Step,
-    /// Give it to raft; this is the state in its snapshot.
+    /// Pass the message to Raft. This is the decoded state from its snapshot.
     StepSnapshot(Box<State>),
-    /// Forget it.
+    /// Drop the message, for this reason.
     Refuse(&'static str),
-    /// The leader counts on entries that we do not have.
+    /// The leader relies on entries that this node no longer has.
     RolledBack {
-        /// The index it counts on.
+        /// The index that the leader relies on.
         promised: u64,
     },
 }
 
-/// Judges a message from the authenticated peer `from`.
+/// Validates a message from the authenticated peer `from`.
 pub(crate) fn judge(node: &RawNode<Memory>, from: NodeId, message: &Message) -> Verdict {
     let gate = Gate { node, message, last: node.raft.raft_log.last_index() };
     match gate.addressed(from).and_then(|()| gate.numbers()) {
         Some(()) => gate.by_kind(),
-        None => Verdict::Refuse("not addressed to us by its sender, or its numbers make no sense"),
+        None => Verdict::Refuse("wrong sender or recipient, or invalid numeric fields"),
     }
 }
 
@@ -64,34 +64,36 @@ impl Gate<'_> {
     fn by_kind(&self) -> Verdict {
         let m = self.message;
         let Some(kind) = MessageType::from_i32(m.msg_type) else {
-            return Verdict::Refuse("of an unknown kind");
+            return Verdict::Refuse("unknown message type");
         };
         let has_term = m.term > 0;
         match kind {
             MessageType::MsgPropose if planted!(ForeignProposals) => Verdict::Step,
-            MessageType::MsgReadIndex => allow(self.read_index(), "a read index it may not ask for"),
-            _ if !has_term => Verdict::Refuse("without a term"),
+            MessageType::MsgReadIndex => allow(self.read_index(), "read index request not allowed"),
+            _ if !has_term => Verdict::Refuse("missing term"),
             MessageType::MsgHeartbeat => self.heartbeat(),
-            MessageType::MsgAppend => allow(self.append(), "an append that does not fit together"),
+            MessageType::MsgAppend => allow(self.append(), "inconsistent append"),
             MessageType::MsgSnapshot => self.snapshot(),
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                allow(self.vote(), "a vote request from outside")
+                allow(self.vote(), "vote request from a non-member")
             }
-            MessageType::MsgAppendResponse => allow(self.append_response(), "a response that cannot be"),
+            MessageType::MsgAppendResponse => allow(self.append_response(), "invalid append response"),
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse => {
-                allow(self.is_member() && m.entries.is_empty(), "a response from outside")
+                allow(self.is_member() && m.entries.is_empty(), "response from a non-member")
             }
-            MessageType::MsgTimeoutNow => allow(self.is_from_leader(), "a transfer that is not its to order"),
-            MessageType::MsgReadIndexResp => allow(self.read_answer(), "an answer to nothing we asked"),
+            MessageType::MsgTimeoutNow => {
+                allow(self.is_from_leader(), "leadership transfer not sent by the leader")
+            }
+            MessageType::MsgReadIndexResp => allow(self.read_answer(), "unsolicited read index response"),
             MessageType::MsgHup
             | MessageType::MsgBeat
             | MessageType::MsgPropose
             | MessageType::MsgUnreachable
             | MessageType::MsgSnapStatus
             | MessageType::MsgCheckQuorum
-            | MessageType::MsgTransferLeader => Verdict::Refuse("of a kind that is local"),
+            | MessageType::MsgTransferLeader => Verdict::Refuse("local-only message type"),
         }
     }
 
@@ -103,8 +105,9 @@ impl Gate<'_> {
         self.message.term == self.node.raft.term && self.message.from == self.node.raft.leader_id
     }
 
-    /// A leader's heartbeat never carries a commit beyond what we acknowledged to it in its term, and raft would panic
-    /// at one. From a voter, or while we know no voters, it proves that our disk was rolled back or replaced.
+    /// A leader's heartbeat never has a commit index beyond what this node acknowledged in that term, and
+    /// raft-rs would panic on one. If it comes from a voter, or no voters are known yet, it proves that the
+    /// local disk was rolled back or replaced.
     fn heartbeat(&self) -> Verdict {
         let m = self.message;
         if m.commit <= self.last || m.term < self.node.raft.term {
@@ -112,13 +115,14 @@ impl Gate<'_> {
         }
         let voters = self.node.raft.prs().conf().voters();
         match voters.contains(m.from) || voters.ids().is_empty() {
-            true if planted!(RollbackUnnoticed) => Verdict::Refuse("beyond our log"),
+            true if planted!(RollbackUnnoticed) => Verdict::Refuse("commit index beyond the local log"),
             true => Verdict::RolledBack { promised: m.commit },
-            false => Verdict::Refuse("a heartbeat beyond our log from somebody who does not vote"),
+            false => Verdict::Refuse("heartbeat from a non-voter with a commit index beyond the local log"),
         }
     }
 
-    /// raft takes log term 0 at an index beyond its log for a match, and trusts the entries' numbers.
+    /// raft-rs treats log term 0 at an index beyond its log as a match, and does not check the entries'
+    /// indexes and terms.
     fn append(&self) -> bool {
         let m = self.message;
         let anchored = (m.index == 0) == (m.log_term == 0) && m.log_term <= m.term;
@@ -134,12 +138,12 @@ impl Gate<'_> {
     fn append_response(&self) -> bool {
         let m = self.message;
         let within = m.index <= self.last && m.reject_hint <= self.last && m.commit <= self.last;
-        // An older leader's message is answered with a bare response of the newer term.
+        // A message from an older leader gets an empty response with the newer term.
         self.is_member() && (within || m.term != self.node.raft.term)
     }
 
-    /// Anybody in the cluster may campaign (we may be the ones who lag behind the member list), but not against a
-    /// leader that does not know it, and not with the mark that overrides our leader's lease.
+    /// Any node may campaign, because the local membership may be outdated. But a non-member may not
+    /// challenge a leader, or use the transfer context, which overrides the leader's lease.
     fn vote(&self) -> bool {
         let m = self.message;
         let intrudes = self.node.raft.state == StateRole::Leader || m.context == TRANSFER;
@@ -174,23 +178,27 @@ impl Gate<'_> {
             .as_ref()
             .and_then(|snapshot| snapshot.metadata.as_ref().map(|md| (md, &snapshot.data)))
         else {
-            return Verdict::Refuse("a snapshot without its description");
+            return Verdict::Refuse("snapshot without metadata");
         };
         let numbers =
             metadata.index > 0 && metadata.index < SANE && metadata.term > 0 && metadata.term <= m.term;
         if !numbers || !m.entries.is_empty() {
-            return Verdict::Refuse("a snapshot whose numbers make no sense");
+            return Verdict::Refuse("invalid snapshot metadata");
         }
         let log = &self.node.raft.raft_log;
         let known = metadata.index == log.committed && log.match_term(metadata.index, metadata.term);
         let stale = m.term < self.node.raft.term || metadata.index < log.committed || known;
         if stale {
-            // raft answers by itself, with the index it has.
-            return if self.conf_is_sound() { Verdict::Step } else { Verdict::Refuse("unsound members") };
+            // Raft responds by itself, with its current index.
+            return if self.conf_is_sound() {
+                Verdict::Step
+            } else {
+                Verdict::Refuse("invalid snapshot membership")
+            };
         }
         match snapshot::decode(data) {
             Ok(state) if self.describes(&state) => Verdict::StepSnapshot(Box::new(state)),
-            _ => Verdict::Refuse("a snapshot that cannot be used"),
+            _ => Verdict::Refuse("invalid snapshot"),
         }
     }
 

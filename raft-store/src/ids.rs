@@ -1,5 +1,4 @@
-//! Decides nothing: the numbers of this crate, each its own type so that none can be taken for another.
-//! Must not grow behaviour beyond reading and showing a number.
+//! Newtypes for IDs and counters, so that they cannot be mixed up.
 
 use std::fmt;
 

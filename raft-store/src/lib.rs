@@ -1,19 +1,22 @@
-//! A replicated, watchable object store: consensus, log, state, watch. Knows bytes and keys, nothing of Kubernetes.
+//! A replicated, watchable key-value store built on Raft. It stores keys and bytes and knows nothing about
+//! Kubernetes.
 //!
-//! Everything here is decided in plain code: no sockets, no clock; the only IO is the `Disk` trait. Threads only help with what takes long and
-//! do not outlive it, or write what is to be durable (`FileDisk`): what comes of it is the same without them.
-//! A driver owns one [`Replica`] on one thread:
+//! The crate uses no sockets and no clock, and does I/O only through the `Disk` trait. It uses threads only
+//! to speed up long operations and, in `FileDisk`, for durable writes; results do not depend on them. A
+//! driver owns one [`Replica`] on one thread and repeats this *round*:
 //!
-//! 1. gather all inputs that wait, [`Replica::handle`] each (an `Input::Tick` every `timing::TICK_MS`);
-//! 2. [`Replica::outbox`], and send what it gives: a leader's appends travel while its own disk writes;
-//! 3. [`Replica::persist`], and perform what it gives: one write, one sync for all of it, and nothing else that others would wait for;
-//! 4. [`Replica::advance`] ends the round; on an error of either end the process;
-//! 5. perform the effects in order, then begin again, by [`Replica::due`] at the latest.
+//! 1. Pass each pending input to [`Replica::handle`], including an `Input::Tick` every `timing::TICK_MS`.
+//! 2. Call [`Replica::outbox`] and send the messages, so that a leader's appends travel while its own disk is
+//!    writing.
+//! 3. Call [`Replica::persist`], which does one write and one sync for the whole round, and perform its
+//!    effects.
+//! 4. Call [`Replica::advance`] to end the round. If this or the previous call fails, exit the process.
+//! 5. Perform the effects in order, and start the next round no later than [`Replica::due`].
 //!
-//! Start with `replica`, then `log`, then `state`. Deliberately absent: forwarding, retries of proposals, who is
-//! alive, authentication (the driver proves who a peer is), encryption.
+//! Read `replica` first, then `log`, then `state`. The driver is responsible for forwarding and retrying
+//! proposals, failure detection, authentication and encryption.
 
-/// Whether this bug of `planted::Bug` is in. Always false without the feature `planted-bugs`.
+/// Whether the given `planted::Bug` is enabled. Always false without the feature `planted-bugs`.
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(feature = "planted-bugs")]

@@ -1,5 +1,6 @@
-//! Decides the sizes that all replicas must agree on, and those that keep a hostile message from costing memory.
-//! Must not change between versions without a cluster version: apply depends on the first group.
+//! Size limits: first those that all replicas must agree on, then those that bound the memory that a hostile
+//! message can consume. Applying commands depends on the first group, so changing one requires a new cluster
+//! version.
 
 /// Answers kept for each session.
 pub const SESSION_WINDOW: usize = 256;

@@ -1,6 +1,7 @@
-//! Decides what is on disk and when it may be relied on: batches in segments, snapshots beside them.
-//! One batch holds all that one round of raft wants durable; batch n+1 is not written before n's sync returned.
-//! Must not decide what is persisted (raft does) nor what it means (`state`). Bytes: docs/formats/raft-store.md.
+//! The write-ahead log: batches in segment files, plus snapshot files.
+//!
+//! One batch holds everything that one Raft round must persist. Batch n+1 is not written until batch n is
+//! synced. The file format is in docs/formats/raft-store.md.
 
 pub(crate) mod batch;
 mod fedfile;
@@ -21,34 +22,33 @@ use identity::Identity;
 use outbound::{Promises, Unsynced};
 use segment::Segment;
 
-/// The log could not be written. The replica stops: what the disk holds now is unknown until it is read again.
+/// A failed write to the log. The replica stops, because the disk's contents are unknown until they are read
+/// again.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The disk said so.
+    /// A disk operation failed.
     #[error("{0}")]
     Disk(#[from] DiskError),
-    /// A snapshot read back differently from how it was written.
-    #[error(
-        "snapshot {file} reads back differently from how it was written; replace the disk of this machine"
-    )]
+    /// A snapshot failed verification after it was written.
+    #[error("snapshot {file} failed verification after it was written; replace this node's disk")]
     ReadBack {
-        /// The file.
+        /// The file's name.
         file: String,
     },
 }
 
-/// Of a segment on a full disk: term and vote for some elections.
+/// The minimum size of a segment on a full disk: enough for the term and vote of several elections.
 const SHORTEST_BYTES: u64 = 16 << 10;
 
-/// The open log. Writes go through here only; reading happens once, in `recover`.
+/// The open log. All writes go through it. It is read only once, in `recover`.
 pub(crate) struct Log<D> {
     disk: D,
     identity: Identity,
     segment_bytes: u64,
     segments: Vec<Segment>,
-    /// The last one's file, …
+    /// The file name of the last segment.
     current_name: String,
-    /// … and where its next batch goes.
+    /// The offset of the next batch in the last segment.
     end: u64,
     next_sequence: u64,
     chain: Chain,
@@ -56,23 +56,23 @@ pub(crate) struct Log<D> {
     last: (u64, u64),
     hard_state: HardState,
     snapshot_index: u64,
-    /// Bytes of the snapshot on disk.
+    /// The size of the latest snapshot on disk.
     snapshot_bytes: u64,
     bytes_since_snapshot: u64,
     writing: Option<snapfile::Writing>,
-    /// Snapshots that nothing needs any more: they go bit by bit.
+    /// Obsolete snapshots, which are deleted incrementally.
     going: Vec<String>,
     fed: Option<fedfile::FedFile>,
-    /// Bytes that the last fed state had when the disk had no room for more of it.
+    /// The size that the last snapshot from a feed had reached when the disk filled up.
     fed_lacked: u64,
-    /// The next one waits for so many bytes of log, where the last had no room.
+    /// After a snapshot failed for lack of space, the next attempt waits for this many bytes of log.
     snapshot_after: u64,
-    /// The disk is full: the reserve was given up, or could not be made.
+    /// The disk is full: the reserve was released or could not be created.
     disk_full: bool,
     rng: SmallRng,
 }
 
-/// What is to be durable. Its messages are sealed until [`Log::sync`].
+/// A write that is not durable yet. Its messages are withheld until [`Log::sync`].
 pub(crate) struct Wanted {
     promises: Promises,
     batch: Pending,
@@ -90,11 +90,13 @@ struct WrittenBatch {
     chain: Chain,
 }
 
-/// Room that is kept for a full disk: one segment, so that votes and marks can still be written.
+/// A file that reserves one segment of space, so that votes and commit indexes can still be written on a full
+/// disk.
 const RESERVE: &str = "reserve";
 
 impl<D: Disk> Log<D> {
-    /// Starts a log after what `recovered` found, once that is durable: always in a new segment, so old bytes are never written over.
+    /// Makes the recovered log durable and continues it in a new segment, so that existing data is never
+    /// overwritten.
     pub(crate) fn start(
         disk: D,
         identity: Identity,
@@ -136,24 +138,24 @@ impl<D: Disk> Log<D> {
         self.disk_full
     }
 
-    /// Makes the reserve where it is missing, if there is room.
+    /// Recreates the reserve file if it is missing and there is enough space.
     pub(crate) fn relieve(&mut self) -> Result<(), LogError> {
         let is_there = self.disk.list()?.iter().any(|name| name == RESERVE);
         if is_there && self.disk.length(RESERVE)? < self.segment_bytes {
-            // Cut short by a power cut, or by a kill while it was made: it would reserve nothing.
+            // A power loss or a kill truncated the file, so it reserves nothing.
             self.disk.remove(RESERVE)?;
         } else if is_there {
             self.disk_full = false;
             return Ok(());
         }
-        // Asked first, for a try would take what little others on this disk have.
+        // Check first, because a failed attempt would briefly take the remaining space from other programs.
         self.disk_full = self.disk.room().is_ok_and(|room| room < self.segment_bytes);
         if !self.disk_full {
             let made = self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
             match made.and_then(|()| self.disk.sync_dir()) {
                 Err(error) if error.is_full() => {
                     self.disk_full = true;
-                    // Some filesystems find out only when they write: what is there then reserves nothing.
+                    // Some filesystems report a full disk only on write, and the file then reserves nothing.
                     if self.disk.list()?.iter().any(|name| name == RESERVE) {
                         self.disk.remove(RESERVE)?;
                     }
@@ -164,11 +166,11 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Does what needs room. A full disk gives up the reserve for it.
+    /// Runs an operation that needs disk space. If the disk is full, it releases the reserve and retries.
     fn with_room(&mut self, act: impl Fn(&mut D) -> Result<(), DiskError>) -> Result<(), LogError> {
         match act(&mut self.disk) {
             Err(error) if error.is_full() && self.disk.list()?.iter().any(|name| name == RESERVE) => {
-                tracing::error!("the disk is full: the store takes no more writes until there is room");
+                tracing::error!("the disk is full: the store rejects writes until space is freed");
                 self.disk_full = true;
                 self.disk.remove(RESERVE)?;
                 self.disk.sync_dir()?;
@@ -178,10 +180,12 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// What was read may never have reached the disk: a process that is killed between write and sync leaves its last batch in the page
-    /// cache, and after a sync that failed it stays there as if it were durable (docs/decisions/0122). So the last segment, which alone
-    /// can hold such bytes, is written anew, up to where it counts, and put in place of the one that was found. `read` are the bytes that were
-    /// judged: another look might find what the disk has, and not what the cache had.
+    /// Makes the recovered last segment durable by rewriting its valid part and replacing the original.
+    ///
+    /// Data read at startup may never have reached the disk. A process killed between write and sync leaves
+    /// its last batch in the page cache, and after a failed sync it stays there as if it were durable
+    /// (docs/decisions/0122). Only the last segment can contain such data. `read` holds the bytes that
+    /// recovery validated; reading again might return the disk's version instead of the cache's.
     fn secure_last(&mut self, read: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
         let (name, length) = (last.name(), last.length);
@@ -203,8 +207,9 @@ impl<D: Disk> Log<D> {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// The same bytes in the same place take no room, and what lies behind them makes some. Only what the disk lacks is written: a power cut might harm
-    /// it, and nobody was told of a batch that the disk lacks.
+    /// The fallback for a full disk: rewriting in place needs no space, and truncating the tail frees some.
+    /// Only sectors that differ on disk are written. A power loss could damage them, but a batch that is
+    /// missing from the disk was never acknowledged.
     fn secure_in_place(&mut self, name: &str, read: &[u8]) -> Result<(), LogError> {
         self.disk.truncate(name, read.len() as u64)?;
         self.disk.sync(name)?;
@@ -215,7 +220,8 @@ impl<D: Disk> Log<D> {
                     self.disk.write_at(name, (at * SECTOR) as u64, sector)?;
                 }
             }
-            // The cache had what the disk cannot read any more. Past the cache, which would read the rest of the last block first.
+            // The disk cannot read what the cache had. Bypass the cache, which would first try to read the
+            // rest of the last block.
             Err(_) => self.disk.write_through(name, 0, read)?,
         }
         Ok(self.disk.sync(name)?)
@@ -227,8 +233,8 @@ impl<D: Disk> Log<D> {
         Ok(self.disk.sync(segment::TEMPORARY)?)
     }
 
-    /// Starts the log of a store that is being made: its first batch holds the hard state. A state to begin with is
-    /// written before, so that an interrupted creation shows.
+    /// Creates the log of a new store, with the hard state in its first batch. An initial state is written
+    /// before that, so that an interrupted creation can be detected.
     pub(crate) fn create(
         mut disk: D,
         identity: Identity,
@@ -247,29 +253,30 @@ impl<D: Disk> Log<D> {
         Ok(log)
     }
 
-    /// How often this log was started; never repeats on one disk.
+    /// The number of times this log has been started. It never repeats on one disk.
     pub(crate) fn boot(&self) -> u64 {
         self.boot
     }
 
-    /// How many batches were ever written.
+    /// The total number of batches written.
     pub(crate) fn batches(&self) -> u64 {
         self.next_sequence
     }
 
-    /// The term, vote and commit that are durable.
+    /// The durable term, vote and commit index.
     pub(crate) fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
 
-    /// Whether so many bytes were written since the last snapshot that another one pays. A big one costs much, and pays later.
+    /// Whether enough has been written since the last snapshot to justify another. The threshold grows with
+    /// the snapshot's size.
     pub(crate) fn wants_snapshot(&self, every_bytes: u64, applied: u64) -> bool {
         let due = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
-        // Terms and votes alone, of a member to whom nothing has come yet, are nothing to make one of.
+        // A node that has received no entries has only terms and votes, and nothing to snapshot.
         self.writing.is_none() && applied > self.snapshot_index && self.bytes_since_snapshot >= due
     }
 
-    /// Length of the newest snapshot.
+    /// The size of the latest snapshot on disk.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes
     }
@@ -280,14 +287,14 @@ impl<D: Disk> Log<D> {
         self.writing.is_some()
     }
 
-    /// Makes everything in `unsynced` durable, then gives out the messages that depended on it.
+    /// Makes everything in `unsynced` durable, then returns the messages that waited for it.
     pub(crate) fn persist(&mut self, unsynced: Unsynced) -> Result<Promises, LogError> {
         let wanted = self.want(unsynced)?;
         self.sync(wanted)
     }
 
-    /// Writes it, and the disk begins to make it durable, unless more is to be done for that than to write into the current segment.
-    /// Nothing else is written before it is given to [`Log::sync`].
+    /// Writes the batch and starts the sync, if appending to the current segment is all that is needed.
+    /// Nothing else is written until the result is passed to [`Log::sync`].
     pub(crate) fn write_ahead(&mut self, unsynced: Unsynced) -> Result<Wanted, LogError> {
         let mut wanted = self.want(unsynced)?;
         wanted.batch = match wanted.batch {
@@ -318,7 +325,7 @@ impl<D: Disk> Log<D> {
         Ok(Wanted { promises, batch })
     }
 
-    /// Makes it durable, then gives out the messages that depended on it.
+    /// Completes the write and the sync, then returns the messages that waited for it.
     pub(crate) fn sync(&mut self, wanted: Wanted) -> Result<Promises, LogError> {
         let Wanted { mut promises, batch } = wanted;
         match batch {
@@ -333,7 +340,7 @@ impl<D: Disk> Log<D> {
         Ok(promises)
     }
 
-    /// Writes the commit index if the disk lags behind it.
+    /// Persists the commit index if the one on disk is older.
     pub(crate) fn persist_commit(&mut self, commit: u64) -> Result<(), LogError> {
         if commit <= self.hard_state.commit || planted!(CommitForgotten) {
             return Ok(());
@@ -342,7 +349,7 @@ impl<D: Disk> Log<D> {
         self.append(Batch { hard_state, entries: Vec::new() }).map(drop)
     }
 
-    /// Begins to write the state as a snapshot. `go_on` writes it.
+    /// Starts a snapshot of the state. `continue_snapshot` writes it.
     pub(crate) fn begin_snapshot(&mut self, state: &State, commit: u64) -> Result<(), LogError> {
         self.persist_commit(commit)?;
         if planted!(SegmentsDroppedEarly) {
@@ -359,14 +366,14 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Does the next part of the snapshot that is being written: so many bytes of it, or more where `long_steps` may be. Once it is there
-    /// the snapshot before it and the segments that it covers go in the calls after that.
+    /// Writes the next `bytes` of the snapshot in progress, or more if `long_steps` is set. Once it is
+    /// complete, later calls delete the previous snapshot and the segments that the new one covers.
     pub(crate) fn go_on(&mut self, bytes: usize, long_steps: bool) -> Result<(), LogError> {
         if self.take_away()? {
             return Ok(());
         }
         let Some(mut writing) = self.writing.take() else {
-            // One at a time: each costs a sync.
+            // One per call, because each costs a sync.
             self.drop_oldest_covered()?;
             return Ok(());
         };
@@ -387,20 +394,21 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Whether the disk has room for a snapshot of so many bytes that a leader sends. Asked before it is taken: afterwards there is no
-    /// way back.
+    /// Whether the disk has space for a leader's snapshot of this size. Check this before accepting the
+    /// snapshot, which cannot be undone.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        // A disk that cannot be asked shows itself where its failure is not passed over.
+        // If the query fails, the disk error surfaces in a later operation that reports it.
         self.disk.room().is_ok_and(|room| room >= bytes + segment::HEADER_BYTES as u64)
     }
 
-    /// Made aside: nothing was lost. Where the disk has no room for it the log grows until there is some.
+    /// Abandons the snapshot in progress. It was a temporary file, so nothing is lost. Without space for a
+    /// snapshot, the log keeps growing.
     fn give_up_snapshot(&mut self, error: LogError) -> Result<(), LogError> {
         match error {
             LogError::Disk(error) if error.is_full() => {
                 let _ = self.disk.remove(snapfile::TEMPORARY);
-                // Writes go on: they need less. Each try fills the disk for a moment, for everybody on it: the more there is to be written,
-                // the later the next.
+                // Log writes need less space and continue. Each attempt briefly fills the disk for everyone,
+                // so larger snapshots wait longer.
                 self.snapshot_after =
                     self.bytes_since_snapshot + self.segment_bytes.max(self.snapshot_bytes / 8);
                 Ok(())
@@ -409,7 +417,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// A new snapshot is in place: the older one goes.
+    /// Records the new snapshot and schedules the old one for deletion.
     fn replace_snapshot(&mut self, index: u64, length: u64) {
         let older = std::mem::replace(&mut self.snapshot_index, index);
         self.snapshot_bytes = length;
@@ -418,7 +426,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Takes away the next part of what is to go; false if there is nothing.
+    /// Deletes the next part of an obsolete snapshot. Returns false if there is none.
     fn take_away(&mut self) -> Result<bool, LogError> {
         let Some(name) = self.going.last() else { return Ok(false) };
         match self.disk.length(name)? {
@@ -436,8 +444,11 @@ impl<D: Disk> Log<D> {
             && (hard_state.term != self.hard_state.term || hard_state.vote != self.hard_state.vote)
     }
 
-    /// A leader's snapshot, or a fed state, replaces state and log. The file comes first: `recover` prefers it to a log that ends
-    /// before it. Hard state and entries after it follow as one batch: a commit index must not stand before its entries.
+    /// Replaces the state and the log with a snapshot from the leader or a feed.
+    ///
+    /// The snapshot file is written first, because `recover` prefers it to a log that ends earlier. The hard
+    /// state and the following entries are then written as one batch, so that a commit index never precedes
+    /// its entries.
     fn begin_anew(&mut self, state: &State) -> Result<(), LogError> {
         self.writing = None;
         let length = match self.fed.take_if(|fed| fed.is_whole(state.applied_index)) {
@@ -449,20 +460,20 @@ impl<D: Disk> Log<D> {
         self.new_segment(0)
     }
 
-    /// Segments before one whose base the snapshot covers hold nothing that is needed. Removed oldest first, with
-    /// the directory synced each time, so that what remains is always without a gap.
+    /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first,
+    /// with a directory sync after each, so the remaining log never has a gap.
     fn drop_covered(&mut self) -> Result<(), LogError> {
         while self.drop_oldest_covered()? {}
         Ok(())
     }
 
-    /// Drops one of these; false if there is none.
+    /// Removes the oldest covered segment. Returns false if there is none.
     fn drop_oldest_covered(&mut self) -> Result<bool, LogError> {
         if self.segments.get(1).is_none_or(|next| !next.begins_within(self.snapshot_index)) {
             return Ok(false);
         }
         if self.next_sequence == self.current().first_sequence {
-            // Term and vote stand in batches only: one must stay.
+            // The term and vote are stored only in batches, so one batch must remain.
             self.append(Batch { hard_state: self.hard_state.clone(), entries: Vec::new() })?;
         }
         let covered = self.segments.remove(0);
@@ -487,7 +498,7 @@ impl<D: Disk> Log<D> {
         Ok(self.count(written))
     }
 
-    /// Whether so many bytes leave as much again free in the current segment, which has its room since it was made.
+    /// Whether the current segment, which is preallocated, has space for twice this many bytes.
     pub(crate) fn spares(&self, bytes: usize) -> bool {
         self.end + 2 * bytes as u64 <= self.current().length
     }
@@ -512,7 +523,7 @@ impl<D: Disk> Log<D> {
         Ok(self.count(written))
     }
 
-    /// It is durable: the next one follows it.
+    /// Records a batch as durable, so that the next one follows it.
     fn count(&mut self, written: WrittenBatch) -> Vec<Entry> {
         let WrittenBatch { batch, bytes, chain } = written;
         self.end += bytes;
@@ -525,10 +536,10 @@ impl<D: Disk> Log<D> {
     }
 
     fn current(&self) -> &Segment {
-        self.segments.last().expect("start made a segment and the last one is never dropped")
+        self.segments.last().expect("start creates a segment, and the last one is never dropped")
     }
 
-    /// Seals the current segment, if one was begun, at its exact length and goes on in a new one.
+    /// Seals the current segment, if any, at its exact length and starts a new one.
     fn new_segment(&mut self, at_least: u64) -> Result<(), LogError> {
         if self.end > 0 {
             self.disk.truncate(&self.current_name, self.end)?;
@@ -547,10 +558,10 @@ impl<D: Disk> Log<D> {
         let name = segment.name();
         loop {
             match self.with_room(|disk| disk.create(&name, segment.length)) {
-                // Term and vote have to go somewhere, though no client's write does.
+                // The term and vote must still be stored, even though client writes are rejected.
                 Err(LogError::Disk(error)) if error.is_full() && segment.length > least => {
                     self.disk_full = true;
-                    // Others on this disk need some of the last room, too.
+                    // Leave some of the remaining space to other programs.
                     let most = self.disk.room().unwrap_or(0).min(self.segment_bytes / 4);
                     segment.length = most.min(segment.length - segment.length / 8).max(least);
                 }
@@ -569,7 +580,7 @@ impl<D: Disk> Log<D> {
     }
 }
 
-/// Writes a snapshot without a pause; its length.
+/// Writes a whole snapshot in one call, and returns its size.
 fn write_whole<D: Disk>(
     disk: &mut D,
     identity: &Identity,
@@ -584,7 +595,7 @@ fn write_whole<D: Disk>(
     }
 }
 
-/// The index and term of the last of some entries.
+/// The index and term of the last entry.
 fn last_of(entries: &[Entry]) -> Option<(u64, u64)> {
     entries.last().map(|entry| (entry.index, entry.term))
 }

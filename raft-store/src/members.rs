@@ -1,6 +1,5 @@
-//! Decides which sets of voters and learners make sense. The replicated state and its snapshots hold this form;
-//! raft's own `ConfState` is made from it and read into it here and nowhere else.
-//! Must not change membership: raft does, `state` records.
+//! Valid sets of voters and learners, as stored in the replicated state and its snapshots. This is the only
+//! place that converts to and from Raft's `ConfState`.
 
 use bincode::{Decode, Encode};
 use raft::eraftpb::ConfState;

@@ -1,7 +1,7 @@
-//! Bugs on purpose: the simulator has to find each of them (`make sim-planted`), or it finds no others either.
+//! Deliberate bugs that test the simulator, which must find each of them (`make sim-planted`).
 //!
-//! Decides which bug is in, for the thread that asks. Exists only with the feature `planted-bugs`; without it `planted!` is the
-//! constant `false` and the enum is not there. Must not be enabled in anything that is shipped.
+//! The active bug is set per thread. The module exists only with the feature `planted-bugs`, which must never
+//! be enabled in a release. Without it, `planted!` is the constant `false`.
 
 use std::cell::Cell;
 

@@ -1,5 +1,5 @@
-//! Decides where raft's own log lines go: warnings and errors to `tracing`, the rest nowhere.
-//! Must not touch the process-wide logger.
+//! Forwards warnings and errors from raft-rs to `tracing` and drops its other log lines, without touching the
+//! global logger.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 

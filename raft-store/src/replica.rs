@@ -1,6 +1,8 @@
-//! Decides when raft is asked what, and in which order its answers take effect: take what may be sent early,
-//! persist, release what depended on it, apply, report. The one owner of log, consensus and state.
-//! Must not do IO but through the log's disk, read no clock, and never panic on what a peer sends.
+//! One replica of the store, and the sole owner of its log, Raft node and state.
+//!
+//! Each round sends what may be sent early, persists, releases the messages that waited for the sync, applies
+//! committed entries and reports the results. It does I/O only through the log's disk, reads no clock, and
+//! must never panic on a peer's input.
 
 mod apply;
 mod commit_notice;
@@ -50,14 +52,14 @@ use proposals::Proposals;
 use reads::Reads;
 use slow_disk::SlowDisk;
 
-/// One replica of the store. See the crate's page for how a driver runs it.
+/// One replica of the store. The crate documentation explains how a driver runs it.
 pub struct Replica<D: Disk> {
     config: Config,
     timing: Timing,
     log: Log<D>,
     node: RawNode<Memory>,
     state: State,
-    /// The last index that an `Effect::Applied` told of, or with which it began.
+    /// The last index reported in an `Effect::Applied`, or the applied index at startup.
     shown: u64,
     proposals: Proposals,
     reads: Reads,
@@ -72,24 +74,24 @@ pub struct Replica<D: Disk> {
     feeder: Feeder,
     growing: Option<Growing>,
     installing: Option<Installing>,
-    /// When raft last heard of a leader.
+    /// When Raft last heard from a leader.
     heard: Option<Millis>,
-    /// The first tick.
+    /// The time of the first tick.
     begun: Option<Millis>,
     now: Millis,
     effects: Vec<Effect>,
-    /// A round that `outbox` began and `advance` ends; raft must not be touched in between.
+    /// A round that `outbox` started and `advance` will finish. Raft must not be touched in between.
     held: Option<Held>,
-    /// The same round, once `persist` has made it durable: what is to be applied.
+    /// The entries to apply, once `persist` has made that round durable.
     committed: Option<Vec<Entry>>,
     inbox: Vec<Input>,
     incoming: Option<Box<State>>,
     reported: (u64, Role, Option<NodeId>),
     elections: Elections,
     refused: u64,
-    /// Whether something was written to the log between the last two ends of `advance`, …
+    /// Whether the log was written between the last two calls of `advance`.
     wrote: bool,
-    /// … and how many batches it has had at the last.
+    /// The log's batch count after the last call of `advance`.
     batches: u64,
     rolled_back: Option<u64>,
     stopped: bool,
@@ -97,20 +99,20 @@ pub struct Replica<D: Disk> {
 }
 
 impl<D: Disk> Replica<D> {
-    /// Takes one input. Nothing leaves before `advance`; nothing in the input can make it panic.
+    /// Handles one input. Its effects are returned later in the round. No input can cause a panic.
     pub fn handle(&mut self, now: Millis, input: Input) {
         self.now = self.now.max(now);
         match () {
             () if self.stopped => {}
-            // In the order in which they come.
+            // Queued inputs keep their order.
             () if self.is_amid_a_round() || !self.inbox.is_empty() => self.inbox.push(input),
             () => self.take(input),
         }
     }
 
-    /// What may be sent before the disk is done: a leader's appends go out while its own disk works. Optional;
-    /// call it between the last `handle` and `advance`, send what it gives at once. What it does not give,
-    /// `advance` does.
+    /// Returns the messages that may be sent before the sync, so that a leader's appends travel while its own
+    /// disk is writing. This step is optional: call it between the last `handle` and `advance`, and send the
+    /// messages immediately. `advance` returns everything that it does not.
     pub fn outbox(&mut self, now: Millis) -> Vec<Effect> {
         self.now = self.now.max(now);
         if self.stopped || self.rolled_back.is_some() || self.is_amid_a_round() || !self.inbox.is_empty() {
@@ -129,13 +131,14 @@ impl<D: Disk> Replica<D> {
         std::mem::replace(&mut self.effects, before)
     }
 
-    /// Makes durable what `outbox` has begun, and gives out what need not wait for the rest of `advance`: what a follower
-    /// acknowledges, before it applies anything; what a leader answers, before it looks after its log. Optional; call it between these
-    /// two, and perform what it gives at once. Errors are those of `advance`.
+    /// Syncs the round that `outbox` started, and returns the effects that need not wait for `advance`: a
+    /// follower's acknowledgements (before it applies entries) and a leader's responses (before it maintains
+    /// its log). This step is optional: call it between those two, and perform the effects immediately. It
+    /// fails like `advance`.
     pub fn persist(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
         self.now = self.now.max(now);
         if self.stopped || self.rolled_back.is_some() {
-            // Which `advance` says. Nothing is promised any more.
+            // `advance` reports the error. Nothing more is acknowledged.
             return Ok(Vec::new());
         }
         let Some(Held { ready, written }) = self.held.take() else { return Ok(Vec::new()) };
@@ -143,8 +146,9 @@ impl<D: Disk> Replica<D> {
         self.give_out(done)
     }
 
-    /// Persists what the inputs led to (one write, one sync for all of them), applies what is committed, and gives
-    /// out what is to be done. After an error the replica has stopped: end the process, perform nothing.
+    /// Persists the results of all inputs with one write and one sync, applies the committed entries, and
+    /// returns the effects. After an error the replica has stopped: exit the process without performing any
+    /// effects.
     pub fn advance(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
         self.now = self.now.max(now);
         if self.stopped {
@@ -165,17 +169,18 @@ impl<D: Disk> Replica<D> {
         done.map(|()| std::mem::take(&mut self.effects))
     }
 
-    /// The newest view. After `persist`, or an error, it may be newer than what the last `Effect::Applied` told of.
+    /// The latest view. After `persist` or an error, it may be newer than the last `Effect::Applied`.
     pub fn view(&self) -> View {
         self.node.store().view().clone()
     }
 
-    /// Term, role, members, progress.
+    /// The replica's term, role, membership and replication progress.
     pub fn status(&self) -> Status {
         status::of(self)
     }
 
-    /// The term in which it leads and its own epoch has applied: `Status::established` without the rest.
+    /// The current term, if this replica is the leader and its epoch has been applied. A cheap form of
+    /// `Status::established`.
     pub fn leads_since(&self) -> Option<u64> {
         self.is_established().then_some(self.node.raft.term)
     }
@@ -226,7 +231,8 @@ impl<D: Disk> Replica<D> {
             Ok(wire::Said::Feed(stream, message)) => return self.take_feed(from, stream, message),
             Err(error) => return self.refuse(from, &error.to_string()),
         };
-        // What a full disk cannot take comes again: the leader counts it as lost on the way.
+        // Messages that a full disk cannot store are dropped. The leader treats them as lost and resends
+        // them.
         let kind = MessageType::from_i32(message.msg_type);
         if self.log.is_disk_full() {
             let is_borne = match kind {
@@ -240,7 +246,7 @@ impl<D: Disk> Replica<D> {
         match gate::judge(&self.node, from, &message) {
             Verdict::Step => {}
             Verdict::StepSnapshot(_) if !self.log.has_room(bytes.len() as u64) => {
-                return self.refuse(from, "the disk has no room for the snapshot");
+                return self.refuse(from, "not enough disk space for the snapshot");
             }
             Verdict::StepSnapshot(state) => self.incoming = Some(state),
             Verdict::Refuse(reason) => return self.refuse(from, reason),
@@ -258,7 +264,7 @@ impl<D: Disk> Replica<D> {
 
     fn refuse(&mut self, from: NodeId, reason: &str) {
         self.refused += 1;
-        tracing::debug!(peer = %from, reason, "raft message refused");
+        tracing::debug!(peer = %from, reason, "Raft message rejected");
     }
 
     fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
@@ -272,7 +278,7 @@ impl<D: Disk> Replica<D> {
 
     fn transfer_leadership(&mut self, to: NodeId) {
         let elsewhere = to != self.config.id && self.state.members.voters.contains(&to);
-        // Its epoch comes first: raft takes no entries on the way to another leader.
+        // The epoch must be applied first, because Raft accepts no entries during a leadership transfer.
         if self.is_established() && elsewhere {
             self.node.transfer_leader(to.0);
         }
@@ -326,8 +332,8 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// An only voter has nobody to wait for. Asked once what is known to be committed has applied, so that the
-    /// members are the newest ones.
+    /// A sole voter campaigns immediately. This is checked after the known committed entries are applied, so
+    /// that the membership is current.
     fn lead_at_once_if_alone(&mut self) -> Result<(), Fatal> {
         let members = &self.state.members;
         if members.voters != [self.config.id] || members.is_joint() {
@@ -336,7 +342,7 @@ impl<D: Disk> Replica<D> {
         self.node.campaign().map_err(|error| Fatal::Consensus(error.to_string()))
     }
 
-    /// What raft can only be asked outside a round: proposals, reads, the end of a joint state.
+    /// Submits what Raft accepts only between rounds: proposals, reads, and leaving a joint configuration.
     fn ask_raft(&mut self) {
         self.step_down_if_removed();
         self.flush_proposals();
@@ -348,7 +354,8 @@ impl<D: Disk> Replica<D> {
         self.set_election_timeout();
     }
 
-    /// Lets the disk work while early messages leave. Not for a leader's snapshot, which is looked at first.
+    /// Starts the disk write while the early messages are sent. A leader's snapshot is excluded, because it
+    /// must be checked first.
     fn write_ahead(&mut self, ready: &mut Ready) -> Written {
         if !ready.snapshot().is_empty() {
             return None;
@@ -357,7 +364,7 @@ impl<D: Disk> Replica<D> {
         Some(self.log.write_ahead(unsynced))
     }
 
-    /// The part of a round that others wait for.
+    /// The part of a round that other nodes and clients wait for.
     fn persist_round(&mut self, ready: Ready, written: Written) -> Result<(), Fatal> {
         let committed = self.make_durable(ready, written)?;
         if self.leads() {
@@ -369,13 +376,13 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// One `Ready`, by raft's contract; what it wants durable may be written already.
+    /// Processes one `Ready` as raft-rs requires. Its data may already be written.
     fn round(&mut self, ready: Ready, written: Written) -> Result<(), Fatal> {
         let committed = self.make_durable(ready, written)?;
         self.apply_round(committed)
     }
 
-    /// What is committed then.
+    /// Syncs the round's data and returns the newly committed entries.
     fn make_durable(&mut self, mut ready: Ready, written: Written) -> Result<Vec<Entry>, Fatal> {
         let early = outbound::early(&mut ready, self.log.hard_state());
         self.send(early);
@@ -477,7 +484,8 @@ impl<D: Disk> Replica<D> {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// Leads, and its own epoch has applied, so that it knows all that was committed before it.
+    /// Whether this replica is the leader and its epoch has been applied, so that it has all earlier
+    /// committed entries.
     fn is_established(&self) -> bool {
         self.leads() && self.state.epoch.0 == self.node.raft.term
     }
@@ -495,16 +503,16 @@ impl<D: Disk> Replica<D> {
     }
 }
 
-/// What a round wants durable, if it is written already.
+/// The round's pending write, if it has already started.
 type Written = Option<Result<Wanted, LogError>>;
 
-/// A round that was begun: raft has been asked what it wants.
+/// A round in progress, whose `Ready` has been taken from Raft.
 struct Held {
     ready: Ready,
     written: Written,
 }
 
-/// A number's bits, well mixed (the finalizer of splitmix64).
+/// Mixes the bits of a number (the splitmix64 finalizer).
 pub(crate) fn mix(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

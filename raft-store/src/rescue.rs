@@ -1,10 +1,11 @@
-//! A store out of what is left of another: a survivor's whole log, or a backup, as the begin of a new cluster epoch.
+//! Creates the store of a new cluster epoch from a surviving node's log or from a backup.
 //!
-//! Decides what a rescued state keeps (objects) and what it must not keep (members, sessions, history, a revision that anybody
-//! has seen). Must not choose the survivor, and must not touch the disk that it reads: the old files stay as they are.
+//! Objects are kept. Membership, sessions and history are dropped, and no revision that a client may have
+//! seen is reused. The source disk is never modified.
 //!
-//! A backup is: magic `SKNBAK01`, cluster (16 bytes), length of the snapshot (8 bytes, little-endian), the snapshot's bytes
-//! (docs/formats/raft-store.md), CRC32C of all before (4 bytes, little-endian).
+//! A backup consists of the magic `SKNBAK01`, the cluster ID (16 bytes), the snapshot's length (8 bytes,
+//! little-endian), the snapshot (docs/formats/raft-store.md), and a CRC32C of all preceding bytes (4 bytes,
+//! little-endian).
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -45,11 +46,11 @@ pub enum RescueError {
     Open(#[from] OpenError),
     /// The survivor never got a state.
     #[error(
-        "this machine's store holds no state yet: it had joined, and nothing had reached it. Take another survivor"
+        "this node's store is empty: it joined but never received the cluster state. Use another surviving node"
     )]
     Nothing,
     /// An entry cannot be applied.
-    #[error("log entry {index} cannot be applied: {source}")]
+    #[error("cannot apply log entry {index}: {source}")]
     Entry {
         /// The entry.
         index: u64,
@@ -57,13 +58,13 @@ pub enum RescueError {
         source: codec::CodecError,
     },
     /// Not a backup.
-    #[error("this is no backup of skein: it does not begin like one")]
+    #[error("this file is not a skein backup: its header is invalid")]
     NotABackup,
     /// Cut short, or changed.
-    #[error("the backup is cut short or damaged ({0}); take another one")]
+    #[error("the backup is truncated or corrupted ({0}); use another backup")]
     Damaged(String),
     /// The changes that a rescue begins with do not fit.
-    #[error("the state cannot be changed as a new cluster needs it: {0}")]
+    #[error("cannot prepare the state for the new cluster: {0}")]
     Changes(String),
 }
 
@@ -111,13 +112,13 @@ impl Rescued {
         from.read_exact(rest).map_err(|_| damaged("no header"))?;
         let inner = u64::from_le_bytes(array(&header[24..]));
         if inner.checked_add((HEADER_BYTES + CHECKSUM_BYTES) as u64) != Some(length) {
-            return Err(damaged("its length is wrong"));
+            return Err(damaged("wrong length"));
         }
         let state = snapshot::read(&mut from, inner).map_err(|error| damaged(&error.to_string()))?;
         let (sum, mut checksum) = (from.checksum, [0; CHECKSUM_BYTES]);
         from.read_exact(&mut checksum).map_err(|error| damaged(&error.to_string()))?;
         if sum.to_le_bytes() != checksum {
-            return Err(damaged("its checksum is wrong"));
+            return Err(damaged("checksum mismatch"));
         }
         let confirmed = state.applied_index;
         Ok((Rescued { state, confirmed }, ClusterId(array(&header[8..24]))))

@@ -1,8 +1,10 @@
-//! Decides how a bad disk behaves, for tests and the simulator: it can lose what was not synced, tear it by sectors
-//! and leave garbage where it tore, lose what was synced or put it elsewhere,
-//! flip bits, fail syncs and reads, and run full. A killed process loses nothing of it: what it wrote is there to be read, durable or
-//! not. After a failed sync that is so for ever: the system takes it for written (Rebello et al., USENIX ATC 2020). Everything it does follows from the calls and the seed.
-//! Must not be kinder than a real disk: unsynced names are lost too.
+//! A simulated faulty disk for tests, fully determined by its calls and a seed.
+//!
+//! It can lose unsynced data and file names, tear writes at sector boundaries and leave garbage, lose or
+//! misdirect synced writes, flip bits, fail syncs and reads, and fill up. Killing a process loses nothing:
+//! its writes stay readable even if they are not durable. After a failed sync they stay that way, because the
+//! kernel treats them as written (Rebello et al., USENIX ATC 2020). It must never be more forgiving than a
+//! real disk.
 
 use std::collections::BTreeMap;
 use std::io;

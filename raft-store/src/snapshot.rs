@@ -1,6 +1,5 @@
-//! Decides how a whole state becomes bytes, for disk and wire alike: version, body, checksum. Both ways go piece by piece, so that a
-//! state of a gigabyte needs no second one beside it.
-//! Must not touch files (`log::snapfile`) nor messages (`wire`).
+//! Snapshot encoding, for both disk and network: version, body and checksum. Encoding and decoding are
+//! incremental, so a large state needs no second copy in memory.
 
 mod decoder;
 
@@ -37,16 +36,16 @@ const WAITING: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// Shorter than a checksum, or the checksum is wrong.
-    #[error("the snapshot's checksum is wrong")]
+    #[error("snapshot checksum mismatch")]
     Checksum,
     /// The body is not a state.
-    #[error("the snapshot's body is unusable: {0}")]
+    #[error("invalid snapshot body: {0}")]
     Codec(#[from] CodecError),
     /// It names members that cannot be.
-    #[error("the snapshot's members make no sense")]
+    #[error("invalid snapshot membership")]
     Members,
     /// It cannot be read.
-    #[error("the snapshot cannot be read: {0}")]
+    #[error("cannot read the snapshot: {0}")]
     Read(String),
 }
 
@@ -231,7 +230,7 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
     let (full, to_decode) = sync_channel(WAITING);
     let (empty, to_fill) = sync_channel(WAITING);
     let (decoded, to_order) = sync_channel::<Vec<Entry>>(WAITING);
-    #[expect(clippy::disallowed_methods, reason = "at a start, before anything else runs; joined here")]
+    #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
         let reading = thread::Builder::new().name("read".into()).spawn_scoped(scope, move || {
             let mut seal = Seal::default();
@@ -249,7 +248,8 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
             to_order.into_iter().for_each(|entries| objects.add(entries));
             objects
         });
-        let failed = |error: io::Error| SnapshotError::Read(format!("no thread for it: {error}"));
+        let failed =
+            |error: io::Error| SnapshotError::Read(format!("cannot start a snapshot reader thread: {error}"));
         let (reading, ordering) = (reading.map_err(failed)?, ordering.map_err(failed)?);
         let mut decoder = Decoder::new();
         for piece in to_decode {

@@ -1,6 +1,8 @@
-//! Decides what the replicated state is: objects, history window, sessions, epoch, members, and a running hash that
-//! is equal on all replicas at equal applied index. Cloning it is cheap; a `View` is such a clone.
-//! Must not know time, peers or disks: it changes only by log entries (`apply`) and by a whole snapshot.
+//! The replicated state: objects, watch history, sessions, epoch, membership, and a running hash that is
+//! equal on all replicas at the same applied index.
+//!
+//! Cloning is cheap; a `View` is such a clone. The state changes only by applying log entries (`apply`) or
+//! installing a snapshot.
 
 pub(crate) mod apply;
 pub(crate) mod content;

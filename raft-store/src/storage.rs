@@ -1,7 +1,9 @@
-//! Decides what raft reads: the log's tail in memory, the hard state, and snapshots made on demand from the newest
-//! applied state. Holds only what `Log::persist` has made durable.
-//! Must not do IO. A snapshot that would not name its receiver as a member is withheld: raft would ignore it. So is one that would keep the
-//! replica for long: who lacks that is named, and fed it in pieces instead (`crate::feed`).
+//! The storage that Raft reads: the in-memory log tail, the hard state, and snapshots built on demand from
+//! the applied state. It holds only what `Log::persist` has made durable, and does no I/O.
+//!
+//! A snapshot is withheld if it does not list its recipient as a member, because Raft would ignore it. It is
+//! also withheld if building it would block the replica for long; the recipient then gets it in chunks
+//! (`crate::feed`).
 
 mod tail;
 
@@ -54,7 +56,11 @@ impl Memory {
         let Some(first) = entries.first() else { return };
         // What was forgotten was applied, and a place is its index: neither may be replaced nor left out.
         let places = self.base.0 + 1..=self.last() + 1;
-        assert!(places.contains(&first.index), "entry {} is put where only {places:?} may be", first.index);
+        assert!(
+            places.contains(&first.index),
+            "entry {} is outside the allowed range {places:?}",
+            first.index
+        );
         if !planted!(ReplacedTailKept) {
             self.entries.truncate(first.index.saturating_sub(self.base.0 + 1) as usize);
         }
@@ -302,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "entry 5 is put where only 6..=12 may be")]
+    #[should_panic(expected = "entry 5 is outside the allowed range 6..=12")]
     fn what_was_forgotten_is_not_replaced() {
         let mut memory = memory(10, 9);
         memory.compact(5, 0, None);
@@ -310,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "entry 13 is put where only 2..=12 may be")]
+    #[should_panic(expected = "entry 13 is outside the allowed range 2..=12")]
     fn no_place_is_left_out() {
         memory(10, 9).append(vec![entry(13, 9)]);
     }

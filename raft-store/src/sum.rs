@@ -1,5 +1,5 @@
-//! The sum by which batches are chained and replicas compared. Decides its bytes, nothing else.
-//! Must not be taken for a defence against forgers: it finds accidents (docs/decisions/0128).
+//! The checksum that chains log batches and compares replicas. It detects accidental corruption, not
+//! tampering (docs/decisions/0128).
 
 use twox_hash::XxHash3_128;
 

@@ -1,5 +1,5 @@
-//! Decides how long things take: the one table of this crate's times, in milliseconds and in ticks.
-//! Must not read a clock; everything is counted from the `now` that the driver hands in.
+//! All timeouts and intervals of this crate, in milliseconds and ticks. They are measured against the `now`
+//! that the driver passes in.
 
 /// Length of one tick. The driver gives one `Input::Tick` each time this has passed.
 pub const TICK_MS: u64 = 25;

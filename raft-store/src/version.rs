@@ -1,8 +1,8 @@
-//! Cluster versions: what a cluster may use while its machines run different binaries.
+//! Cluster versions, which limit the features in use while nodes run different binaries.
 //!
-//! Decides which versions this binary supports, what each of them brought, and to which a cluster can be raised. A cluster is at one
-//! version; it is raised by a log entry once every member supports more, and never lowered. Whatever an older binary would not
-//! understand waits for its version: commands, forms of a snapshot, rules of apply. Must not know how members say what they support.
+//! This module lists the versions that this binary supports and what each one added. A log entry raises the
+//! cluster's version once every node supports the new one; it is never lowered. Any command, snapshot format
+//! or apply rule that an older binary would not understand must be gated on a version.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Decides how the state is read: an immutable, cheap, shareable picture of it at one applied entry.
-//! Must not show anything that could change, nor decide whether it is fresh enough (`replica::reads` does).
+//! An immutable view of the state at one applied index, cheap to clone and share. `replica::reads` determines
+//! whether a view is recent enough for a linearizable read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

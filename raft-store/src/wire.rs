@@ -1,5 +1,6 @@
-//! Decides the envelope around what replicas say to each other: version, cluster, then either every field of `eraftpb::Message` as raft's
-//! own protobuf, or a feed's stream and message. Decoding is bounded and never panics. Must not judge what is said (`gate` and `feed` do).
+//! The envelope of messages between replicas: version, cluster ID, and then either an `eraftpb::Message` in
+//! protobuf or a feed's stream and message. Decoding is size-limited and never panics. `gate` and `feed`
+//! validate the contents.
 
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -32,10 +33,10 @@ pub(crate) enum Said {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// Shorter than its header, or the message is not one.
-    #[error("the message cannot be decoded")]
+    #[error("cannot decode the message")]
     Malformed,
     /// Another version.
-    #[error("the message has version {0}")]
+    #[error("the message has unsupported version {0}")]
     Version(u8),
     /// Another cluster.
     #[error("the message belongs to cluster {0}")]
@@ -58,7 +59,7 @@ fn envelope(cluster: &ClusterId, message: &Message) -> Vec<u8> {
     let entries: usize = message.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
     let snapshot = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len());
     let mut bytes = begin(RAFT, cluster, NUMBERS_BYTES + entries + snapshot);
-    message.encode(&mut bytes).expect("a vector grows as far as a message needs");
+    message.encode(&mut bytes).expect("a vector grows to fit the message");
     bytes
 }
 

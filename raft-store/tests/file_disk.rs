@@ -1,4 +1,4 @@
-//! The same replica on a real directory.
+//! Tests of a replica on a real directory.
 
 #![allow(clippy::unwrap_used, reason = "a whole test crate")]
 

@@ -1,4 +1,4 @@
-//! What the autopilot asks for, look by look.
+//! Tests of the autopilot's decisions, one evaluation at a time.
 
 use super::*;
 use crate::effect::{PeerStatus, Role};

@@ -1,5 +1,6 @@
-//! A1, without trusting revisions: is there an order of all operations on one key, each at some moment between its call and its
-//! return, in which a plain register would have answered the same? (Wing and Gong's search with Lowe's memory of visited states.)
+//! Linearizability checker (property A1) that does not rely on revisions. It searches for an order of all
+//! operations on one key, each between its call and its return, in which a plain register gives the same
+//! results. This is Wing and Gong's search with Lowe's cache of visited states.
 
 use std::collections::HashSet;
 

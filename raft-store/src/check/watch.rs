@@ -1,5 +1,5 @@
-//! A4 and A5: what watchers were told, put together. Decides whether it is ordered, whole, the same for everybody, and adds up
-//! to what lists showed. Must not know where the changes came from.
+//! Watch checker (properties A4 and A5): the events that watchers received must be ordered, complete, the
+//! same for every watcher, and consistent with list results.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -21,7 +21,10 @@ impl<K: Ord + Debug, V> Picture<K, V> {
     /// Takes one change and answers what was there before. Several may have one revision.
     pub fn take(&mut self, revision: u64, key: K, after: Option<V>) -> Result<Option<V>, String> {
         if revision < self.at {
-            return Err(format!("A4: {key:?} changed at {revision}, told after {}: out of order", self.at));
+            return Err(format!(
+                "A4: {key:?} changed at {revision}, delivered after {}: out of order",
+                self.at
+            ));
         }
         self.at = revision;
         Ok(match after {
@@ -50,7 +53,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         if known == after {
             return Ok(());
         }
-        Err(format!("A4: {key:?} at {revision} is {known:?} to one and {after:?} to another"))
+        Err(format!("A4: {key:?} at {revision} is {known:?} for one watcher and {after:?} for another"))
     }
 
     /// What was known of a key at a revision, if it changed there.
@@ -69,16 +72,16 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         let mut last = from;
         for (revision, key, after) in told {
             if *revision <= from {
-                return Err(format!("A4: a watch from {from} was told of {key:?} at {revision}"));
+                return Err(format!("A4: a watch from {from} received {key:?} at {revision}"));
             }
             if *revision <= last {
                 return Err(format!(
-                    "A4: {key:?} at {revision} was told after {last}: out of order or twice"
+                    "A4: {key:?} at {revision} was delivered after {last}: out of order or twice"
                 ));
             }
             last = *revision;
             if self.at(*revision, key) != Some(after) {
-                return Err(format!("A4: a watch was told {after:?} of {key:?} at {revision}"));
+                return Err(format!("A4: a watch received {after:?} for {key:?} at {revision}"));
             }
         }
         if until.is_some_and(|until| until < last) {
@@ -90,7 +93,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         {
             if heard.next_if_eq(&(*revision, key)).is_none() {
                 return Err(format!(
-                    "A4: a watch from {from} heard all up to {until} but not {key:?} = {after:?} at {revision}"
+                    "A4: a watch from {from} reached {until} but missed {key:?} = {after:?} at {revision}"
                 ));
             }
         }
@@ -134,8 +137,8 @@ mod tests {
     #[test]
     fn gaps_repetitions_old_changes_and_untrue_bookmarks_do_not_pass() {
         let canon = canon();
-        assert!(canon.session(3, &[(6, 1, None)], None).unwrap_err().contains("but not 2"));
-        assert!(canon.session(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("heard all up to 9"));
+        assert!(canon.session(3, &[(6, 1, None)], None).unwrap_err().contains("but missed 2"));
+        assert!(canon.session(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("reached 9"));
         assert!(canon.session(3, &[(5, 2, Some(20)), (5, 2, Some(20))], None).is_err());
         assert!(canon.session(5, &[(5, 2, Some(20))], None).unwrap_err().contains("from 5"));
         assert!(canon.session(3, &[(5, 2, Some(21))], None).is_err());

@@ -1,5 +1,5 @@
-//! The observer's end of a feed. Decides whether a feed is needed, whom to ask for it, when a feeder is left for another, and whether
-//! what it sends follows on this replica's log. Must not step raft, and must not believe one feeder that says others are wrong.
+//! The observer's side of a feed: whether it needs a feed, which feeder to use, when to switch, and whether a
+//! batch continues the local log. One feeder's claim that the others are wrong is not trusted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,7 +1,5 @@
-//! A whole state that grows at the one who is fed, of pieces in their order.
-//!
-//! Decides which piece is taken next, and what the feeder is told of one that is not. Must not touch a disk (`replica::installing` does),
-//! nor take more pieces into memory than a feeder may have under way.
+//! Reassembles a snapshot from the chunks that a feeder sends, and reports missing chunks back. It buffers no
+//! more chunks than a feeder may have in flight. `replica::installing` writes them to disk.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The hashes of the newest applied entries, so that two ends of a feed can compare. Decides how many are remembered.
+//! The state hashes of the most recently applied entries, which the two ends of a feed compare.
 
 use std::collections::VecDeque;
 

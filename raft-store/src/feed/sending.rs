@@ -1,7 +1,7 @@
-//! A whole state on its way to one that is fed, in pieces.
+//! Sends a snapshot to an observer in chunks, with flow control and retransmission.
 //!
-//! Decides how much of it is under way, and what is sent again. Encodes as it sends, from the state as it was when it began: so it needs
-//! no second state beside the first, and no round is long. Must not ask whether the state is still wanted (`serve` does).
+//! Chunks are encoded on demand from the state as it was at the start, so the transfer needs no second copy
+//! and never blocks the replica for long.
 
 use std::collections::VecDeque;
 

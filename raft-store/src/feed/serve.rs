@@ -1,5 +1,5 @@
-//! The feeder's end of feeds. Decides who is fed, how much is on its way to each, when it is sent again, and when a whole state goes
-//! instead. Feeds only what this replica has applied. Must not touch raft: what it may look at is handed in as `Stock`.
+//! The feeder's side of feeds: which observers it serves, flow control, retransmission, and when to send a
+//! snapshot instead of entries. It sends only applied entries, and sees Raft only through `Stock`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What becomes of batches, of feeders and of feeds, case by case.
+//! Tests of feeds: batches, choice of feeder and failure cases.
 
 mod places;
 

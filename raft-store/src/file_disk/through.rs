@@ -1,5 +1,6 @@
-//! Decides how whole sectors become durable: past the page cache (`O_DIRECT`) where file and device take that, by way of it elsewhere; and by a
-//! thread of its own where that is begun before it is waited for. Must not retry a sync (docs/decisions/0124).
+//! Durable writes of whole sectors: with `O_DIRECT` where the file and device support it, otherwise through
+//! the page cache. A write that starts before it is awaited runs on its own thread. A failed sync is never
+//! retried (docs/decisions/0124).
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -148,7 +149,7 @@ impl Writes {
         if let Some(failed) = self.failed.take() {
             return Err(failed);
         }
-        let no_file = || DiskError::new("writing", "a file that is gone", io::ErrorKind::NotFound.into());
+        let no_file = || DiskError::new("writing", "a deleted file", io::ErrorKind::NotFound.into());
         let target = self.target.as_ref().ok_or_else(no_file)?;
         let mut buffer = std::mem::take(&mut self.buffer);
         if buffer.len() < sectors.len() + PAGE {
@@ -179,7 +180,7 @@ impl Writes {
             };
             match self.worker.as_mut().and_then(receive) {
                 Some((write, done)) => self.end(write, done),
-                None => self.fails(("sync", io::Error::other("the thread that writes has ended"))),
+                None => self.fails(("sync", io::Error::other("the writer thread has exited"))),
             }
         }
         was
@@ -214,7 +215,7 @@ impl Drop for Writes {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "driver: ends with the disk that asks it")]
+#[expect(clippy::disallowed_methods, reason = "driver: the thread exits when its disk is dropped")]
 fn start_worker() -> io::Result<Worker> {
     let (work, orders) = channel::<Write>();
     let (results, done) = channel();

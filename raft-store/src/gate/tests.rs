@@ -1,4 +1,4 @@
-//! Messages are checked before raft sees them; fuzzed ones never panic.
+//! Tests that messages are validated before Raft sees them, and that fuzzed messages cause no panic.
 
 use prost::Message as _;
 use raft::eraftpb::{ConfState, Snapshot, SnapshotMetadata};

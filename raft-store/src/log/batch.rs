@@ -1,5 +1,5 @@
-//! Decides the bytes of a batch: header, checksums, chain, entries. Pure functions.
-//! Must not decide what damage means (`recover`): here a batch is whole or it is not.
+//! Encoding of a log batch: header, checksums, checksum chain and entries. `recover` interprets batches that
+//! fail to decode.
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState};
@@ -79,7 +79,7 @@ impl Batch {
         bytes.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
         for entry in &self.entries {
             bytes.extend_from_slice(&(entry.encoded_len() as u32).to_le_bytes());
-            entry.encode(bytes).expect("a vector grows as far as an entry needs");
+            entry.encode(bytes).expect("a vector grows to fit the entry");
         }
     }
 

@@ -1,7 +1,5 @@
-//! A fed state on its way to the disk: its pieces are a snapshot file's bytes, written aside as they come.
-//!
-//! Decides when they are synced and read back, and that a disk without room ends it in peace. Must not put the file in place by
-//! itself: that goes with the begin of a new log (`Log::persist`).
+//! Writes a snapshot received from a feed to a temporary file, then syncs and verifies it. A full disk
+//! cancels the transfer cleanly. `Log::persist` puts the file in place when it starts the new log.
 
 use super::snapfile::{self, Aside};
 use super::{Log, LogError};

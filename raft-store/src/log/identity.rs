@@ -1,5 +1,5 @@
-//! Decides whose files these are: cluster and node stand in the first bytes of every file, after magic and version.
-//! Must not guess: a file of another cluster, node or version is refused by name.
+//! The header of every store file: magic, format version, cluster ID and node ID. A file from another
+//! cluster, node or version is rejected with an error that names it.
 
 use crate::ids::{ClusterId, NodeId};
 

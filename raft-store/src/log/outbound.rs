@@ -1,7 +1,9 @@
-//! Decides which messages may leave: a message is sent only as `Cleared`, and there are two ways to become that.
-//! `early` takes what raft allows before the sync, and only if term and vote are durable already; `Unsynced` holds
-//! what depends on the sync, and only `Log::sync` opens it. So "send before sync" cannot be written elsewhere.
-//! Must not encode or address anything.
+//! Enforces "sync before send" with types. Only a `Cleared` message can be sent, and there are two ways to
+//! get one:
+//!
+//! - `early` returns the messages that Raft allows before the sync, provided that the term and vote are
+//!   already durable.
+//! - `Unsynced` holds the messages that depend on the sync, and only `Log::sync` releases them.
 
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{LightReady, Ready};
@@ -21,13 +23,14 @@ impl Cleared {
         self.0
     }
 
-    /// Whether it has more than one entry, and more than `most` bytes in them.
+    /// Whether the message has several entries whose total size exceeds `most` bytes.
     pub(crate) fn is_longer_than(&self, most: u64) -> bool {
         self.0.entries.len() > 1 && self.0.entries.iter().map(length).sum::<u64>() > most
     }
 
-    /// The appends that it is cut into where its entries have more than `most` bytes. raft adds to an append that has not left yet
-    /// whatever its length: all that a follower lacks would be in one, and that one refuses what is longer than a message may be.
+    /// Splits an append whose entries exceed `most` bytes. raft-rs extends an unsent append without a size
+    /// limit, so everything that a follower is missing could end up in one message, which the follower would
+    /// reject as too large.
     pub(crate) fn in_parts(self, most: u64) -> Vec<Cleared> {
         let Cleared(mut rest) = self;
         let mut parts = Vec::new();
@@ -52,7 +55,7 @@ fn length(entry: &Entry) -> u64 {
     entry.data.len() as u64
 }
 
-/// An append that follows on the entries which `before` ends with, and has none yet.
+/// An empty append that continues after the last entry of `before`.
 fn part_after(before: &Message, last: &Entry) -> Message {
     Message {
         msg_type: before.msg_type,
@@ -66,29 +69,30 @@ fn part_after(before: &Message, last: &Entry) -> Message {
     }
 }
 
-/// What one `Ready` wants durable, with the messages that wait for it.
+/// The data that one `Ready` must persist, and the messages that wait for the sync.
 pub(crate) struct Unsynced {
     hard_state: HardState,
     promises: Promises,
 }
 
-/// What was made durable, and the messages that promise it.
+/// The data that has been synced, and the messages that acknowledge it.
 pub(crate) struct Promises {
     pub(super) entries: Vec<Entry>,
     pub(super) install: Option<Box<State>>,
     messages: Vec<Message>,
 }
 
-/// An opened `Promises`.
+/// The contents of a `Promises`.
 pub(crate) struct Durable {
     pub(crate) entries: Vec<Entry>,
     pub(crate) install: Option<Box<State>>,
     pub(crate) messages: Vec<Cleared>,
 }
 
-/// Takes out of a `Ready` what may be sent at once: a leader's messages, unless this `Ready` also changes term or
-/// vote. (A single voter wins in the very step in which it campaigns: raft-rs then offers its appends to learners
-/// before the new term is durable, and after a crash the same term would be used again for other entries.)
+/// Takes the messages that may be sent immediately from a `Ready`: a leader's messages, unless this `Ready`
+/// also changes the term or vote. A sole voter wins in the same step in which it campaigns. raft-rs then
+/// offers appends for learners before the new term is durable, and after a crash that term could be reused
+/// for different entries.
 pub(crate) fn early(ready: &mut Ready, durable: &HardState) -> Vec<Cleared> {
     let term_is_durable = ready.hs().is_none_or(|hs| hs.term == durable.term && hs.vote == durable.vote);
     let says = |kind: MessageType| ready.persisted_messages().iter().any(|m| m.msg_type == kind as i32);
@@ -105,14 +109,14 @@ pub(crate) fn early(ready: &mut Ready, durable: &HardState) -> Vec<Cleared> {
     }
 }
 
-/// Takes the messages that raft made because a `Ready` is durable. Only a leader has some, and `Durable` shows that
-/// the `Ready` was persisted.
+/// Takes the messages that Raft produced once a `Ready` was durable. Only a leader has any. The `Durable`
+/// argument proves that the `Ready` was persisted.
 pub(crate) fn afterwards(light: &mut LightReady, _proof: &Durable) -> Vec<Cleared> {
     light.take_messages().into_iter().map(Cleared).collect()
 }
 
 impl Promises {
-    /// Opens what `Log::sync` gave out.
+    /// Unwraps the result of `Log::sync`.
     pub(crate) fn open(self) -> Durable {
         let messages = self.messages.into_iter().map(Cleared).collect();
         Durable { entries: self.entries, install: self.install, messages }
@@ -120,8 +124,8 @@ impl Promises {
 }
 
 impl Unsynced {
-    /// Takes all that must be durable out of a `Ready`: its entries, the hard state as it is now, a snapshot's
-    /// decoded state, and every message left in it.
+    /// Takes everything that must be persisted from a `Ready`: its entries, the current hard state, a
+    /// snapshot's decoded state, and all remaining messages.
     pub(crate) fn take(ready: &mut Ready, hard_state: HardState, install: Option<Box<State>>) -> Unsynced {
         let (mut messages, persisted) = (ready.take_messages(), ready.take_persisted_messages());
         match messages.is_empty() {
@@ -131,13 +135,13 @@ impl Unsynced {
         Unsynced { hard_state, promises: Promises { entries: ready.take_entries(), install, messages } }
     }
 
-    /// A whole state that came by a feed, with the hard state that it leads to.
+    /// A snapshot received from a feed, with the resulting hard state.
     pub(crate) fn installing(hard_state: HardState, state: State) -> Unsynced {
         let promises = Promises { entries: Vec::new(), install: Some(Box::new(state)), messages: Vec::new() };
         Unsynced { hard_state, promises }
     }
 
-    /// For `Log::write` alone.
+    /// Only for `Log::write`.
     pub(super) fn into_parts(self) -> (HardState, Promises) {
         (self.hard_state, self.promises)
     }

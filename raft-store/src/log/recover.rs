@@ -1,7 +1,8 @@
-//! Decides what a log that was found on disk means: which batches count, where a torn tail ends it, and what is
-//! corruption. An incomplete last batch is torn, whatever lies inside it; anything else that is wrong is corruption
-//! and is never repaired here.
-//! Must not write, except to remove what was interrupted. That what it read is durable, `Log::start` makes sure of.
+//! Reads the log at startup and distinguishes a torn write from corruption.
+//!
+//! An incomplete last batch is a torn write and is discarded, whatever it contains. Any other damage is
+//! reported as corruption and never repaired. Recovery writes only to remove leftovers of interrupted
+//! operations; `Log::start` then makes what was read durable.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -21,96 +22,98 @@ use crate::state::State;
 use crate::storage::Tail;
 use crate::version::{Supported, Version};
 
-/// Why a store cannot be opened. Nothing was changed, unless it says otherwise.
+/// Why a store cannot be opened. Nothing was changed, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The disk said so.
-    #[error("the store cannot be read: {0}")]
+    /// A disk operation failed.
+    #[error("cannot read the store: {0}")]
     Disk(#[from] DiskError),
-    /// The log could not be continued after it was read.
-    #[error("the store cannot be written: {0}")]
+    /// The log was read but could not be opened for writing.
+    #[error("cannot write the store: {0}")]
     Write(#[from] super::LogError),
-    /// There is no store here.
-    #[error("this directory holds no store; run `skein init` for a new cluster or `skein join` to enter one")]
-    Empty,
-    /// There is a store here already.
+    /// The directory contains no store.
     #[error(
-        "this directory already holds a store ({file}); start the agent with it, or `skein node reset` first"
+        "this directory contains no store; run `skein init` to create a cluster or `skein join` to join one"
+    )]
+    Empty,
+    /// The directory already contains a store.
+    #[error(
+        "this directory already contains a store ({file}); start the agent with it, or run `skein node reset` first"
     )]
     NotEmpty {
-        /// A file of it.
+        /// One of the store's files.
         file: String,
     },
-    /// The files are another cluster's.
+    /// The files belong to another cluster.
     #[error(
-        "{file} belongs to cluster {found}, not to {expected}; point --data at this cluster's data, or reset this machine and join again"
+        "{file} belongs to cluster {found}, not to {expected}; point --data at this cluster's data, or reset this node and join again"
     )]
     OtherCluster {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The cluster it names.
+        /// The cluster in the file's header.
         found: ClusterId,
         /// The cluster this replica was opened for.
         expected: ClusterId,
     },
-    /// The files are another node's, so two machines may have one disk.
+    /// The files belong to another node, so the disk may have been cloned.
     #[error(
-        "{file} belongs to node {found}, not to {expected}; a copied disk must not run twice: reset this machine and join again"
+        "{file} belongs to node {found}, not to {expected}; two nodes cannot use copies of one disk: reset this node and join again"
     )]
     OtherNode {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// The node it names.
+        /// The node in the file's header.
         found: NodeId,
         /// The node this replica was opened as.
         expected: NodeId,
     },
     /// A newer version wrote the files.
     #[error(
-        "{file} has format version {version}, which this binary does not know; run the one that wrote it, or a newer one"
+        "{file} has format version {version}, which this binary does not support; run the skein version that wrote it, or a newer one"
     )]
     OtherVersion {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// Its version.
+        /// The file's format version.
         version: u32,
     },
-    /// The cluster is at a version that this binary does not take part in.
+    /// This binary does not support the cluster's version.
     #[error(
-        "this store is of a cluster at version {cluster}, and this binary supports {} to {}; nothing was changed. Start it with a \
+        "this store belongs to a cluster at version {cluster}, but this binary supports {} to {}; nothing was changed. Run a \
          binary that supports version {cluster}", supported.oldest, supported.newest
     )]
     ClusterVersion {
-        /// The cluster's.
+        /// The cluster's version.
         cluster: Version,
-        /// The binary's.
+        /// The versions that this binary supports.
         supported: Supported,
     },
-    /// Bytes that were durable are damaged or missing.
+    /// Synced data is corrupted or missing.
     #[error(
-        "{file} is damaged at byte {offset}: {what}. Nothing was changed. Where the others have a leader the agent has itself \
-         taken back by them under a new identity; by hand: `skein node rm` for it on another member, `skein node reset` here, and join again. If this was the only voter and \
-         there are other members: `skein cluster recover` on one of them goes on from what it has, then reset this one and join again. If \
-         there are none: `skein node reset`, start the agent, and `skein cluster restore` the newest backup; a reset leaves those below \
-         /var/lib/skein/backups"
+        "{file} is corrupted at byte {offset}: {what}. Nothing was changed. If the other nodes have a leader, the agent rejoins \
+         automatically under a new identity; to do so manually, run `skein node rm` for this node on another node, run `skein \
+         node reset` here, and join again. If this was the only voter, run `skein cluster recover` on another node to continue \
+         from its state, then reset this node and join again. If there are no other nodes, run `skein node reset`, start the \
+         agent, and run `skein cluster restore` with the newest backup; a reset keeps the backups in /var/lib/skein/backups"
     )]
     Corrupt {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// Where in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
         /// What is wrong.
         what: &'static str,
     },
-    /// raft refused the configuration or the state.
-    #[error("consensus cannot start from what the store holds: {0}")]
+    /// Raft rejected the configuration or the state.
+    #[error("cannot start Raft from the stored state: {0}")]
     Consensus(String),
-    /// The configuration has a zero id.
-    #[error("a node id must not be zero; this is a bug in whoever made the configuration")]
+    /// The configured node ID is zero.
+    #[error("the node ID must not be zero; this is a bug in the code that built the configuration")]
     ZeroId,
 }
 
-/// What was found, ready to be continued.
+/// The recovered log, ready to be continued.
 #[derive(Default)]
 pub(crate) struct Found {
     pub(crate) segments: Vec<Segment>,
@@ -123,24 +126,24 @@ pub(crate) struct Found {
     pub(crate) hard_state: HardState,
     pub(crate) snapshot_index: u64,
     pub(crate) snapshot_bytes: u64,
-    /// Files that nothing needs and that are too big to be removed at once.
+    /// Obsolete files that are too large to delete in one step.
     pub(crate) going: Vec<String>,
     pub(crate) log_bytes: u64,
-    /// What counts of the last segment, as it was read.
+    /// The valid part of the last segment, as it was read.
     pub(crate) last_segment: Vec<u8>,
     pub(crate) state: Option<State>,
-    /// Where a torn tail begins, which does not count.
+    /// The file and offset where a torn write starts. Everything after it is discarded.
     pub(crate) cut: Option<(String, u64)>,
 }
 
 impl Found {
-    /// Nothing yet: the begin of a new log.
+    /// The start of a new, empty log.
     pub(crate) fn nothing() -> Found {
         Found { next_sequence: 1, ..Found::default() }
     }
 }
 
-/// Fails unless the disk holds no store.
+/// Fails if the disk contains a store.
 pub(crate) fn expect_empty<D: Disk>(disk: &D) -> Result<(), OpenError> {
     let ours = |name: &String| segment::ordinal(name).is_some() || snapfile::index(name).is_some();
     match disk.list()?.into_iter().find(ours) {
@@ -149,7 +152,7 @@ pub(crate) fn expect_empty<D: Disk>(disk: &D) -> Result<(), OpenError> {
     }
 }
 
-/// Reads everything, and removes leftovers.
+/// Reads the whole store and removes leftover files.
 pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError> {
     let names = disk.list()?;
     let mut ordinals: Vec<u64> = names.iter().filter_map(|name| segment::ordinal(name)).collect();
@@ -174,7 +177,7 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
 
 type Snapshot = Option<(String, u64, State)>;
 
-/// The snapshot and the log after it; beside a long snapshot the log is read on a thread of its own.
+/// Reads the snapshot and the log after it. If the snapshot is large, the log is read on another thread.
 fn read_both<'a, D: Disk>(
     disk: &D,
     identity: &'a Identity,
@@ -190,18 +193,18 @@ fn read_both<'a, D: Disk>(
     if length < snapshot::APART {
         return Ok((read_snapshot(disk, identity, index)?, log()));
     }
-    #[expect(clippy::disallowed_methods, reason = "at a start, before anything else runs; joined here")]
+    #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
         let log = thread::Builder::new().name("log".into()).spawn_scoped(scope, log);
-        let log = log.map_err(|error| DiskError::new("reading", "the log beside the snapshot", error))?;
+        let log = log.map_err(|error| DiskError::new("reading", "log reader", error))?;
         let snapshot = read_snapshot(disk, identity, index);
         let log = log.join().unwrap_or_else(|panic| resume_unwind(panic));
         Ok((snapshot?, log))
     })
 }
 
-/// The oldest segments of which the snapshot at `index` leaves nothing that is needed: those that a running log drops one by one.
-/// One whose header is not sound, or whose follower's is not, is for `Replay` to judge.
+/// The oldest segments that the snapshot at `index` makes obsolete, which a running log would drop one by
+/// one. A segment whose own or next header is invalid is left for `Replay` to check.
 fn covered<D: Disk>(
     disk: &D,
     identity: &Identity,
@@ -232,7 +235,8 @@ fn covered<D: Disk>(
     Ok(segments)
 }
 
-/// Replays all segments but the covered ones, and of these as many as it takes to meet a batch: term and vote stand nowhere else.
+/// Replays all uncovered segments, and as many covered ones as it takes to find a batch, because the term and
+/// vote are stored only in batches.
 fn replay<'a, D: Disk>(
     disk: &D,
     identity: &'a Identity,
@@ -256,18 +260,20 @@ fn replay<'a, D: Disk>(
     }
 }
 
-/// Takes out of `stale` what is too big to be removed before anything is answered. The name of what is being written is wanted again.
+/// Moves files that are too large to delete during startup out of `stale`, and returns them for incremental
+/// deletion.
 fn set_apart<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<String>, DiskError> {
     let is_big = |disk: &D, name: &str| disk.length(name).map(|length| length > snapfile::AT_ONCE);
     let mut going = Vec::new();
-    // Its name is wanted again. What bore the other name before is replaced, and gone.
+    // The temporary name will be reused. The rename replaces any existing file of the other name.
     if stale.iter().any(|name| name == snapfile::TEMPORARY) && is_big(disk, snapfile::TEMPORARY)? {
         disk.rename(snapfile::TEMPORARY, snapfile::OLD)?;
         stale.retain(|name| name != snapfile::TEMPORARY && name != snapfile::OLD);
         going.push(snapfile::OLD.to_owned());
     }
     for name in std::mem::take(stale) {
-        // What a feeder's state was taken into goes at once, as segments do: their names are wanted again.
+        // Segments and partial snapshots from a feed are deleted immediately, because their names will be
+        // reused.
         let may_wait = name == snapfile::OLD || snapfile::index(&name).is_some();
         match may_wait && is_big(disk, &name)? {
             true => going.push(name),
@@ -279,18 +285,20 @@ fn set_apart<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<Strin
     Ok(going)
 }
 
-/// No segment: nothing was here, or creating it was interrupted, or everything but the snapshot is gone.
+/// The error for a store without segments: it never existed, its creation was interrupted, or only the
+/// snapshot is left.
 fn never_made(snapshot: &Snapshot) -> OpenError {
     match snapshot {
-        // A cluster that was restored or recovered begins with a state.
+        // A restored or recovered cluster starts with a snapshot.
         Some((file, sequence, state)) if *sequence > 0 || !state.objects.is_empty() => {
-            corrupt(file, 0, "the snapshot is here but all log segments are missing")
+            corrupt(file, 0, "the snapshot exists but all log segments are missing")
         }
         _ => OpenError::Empty,
     }
 }
 
-/// Names first: a process may have died between a rename and its sync, and what the new name replaced is about to go.
+/// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file
+/// that the new one supersedes is about to be removed.
 fn clean<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
     disk.sync_dir()?;
     if stale.is_empty() {
@@ -328,8 +336,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Batches are written only after the header was durable: a broken header before nothing but zeros is what an
-    /// interrupted creation leaves.
+    /// Batches are written only after the header is durable, so an invalid header followed by nothing but
+    /// zeros means an interrupted creation.
     fn broken_header(&mut self, name: &str, bytes: &[u8], is_last: bool) -> Result<(), OpenError> {
         let body = bytes.get(segment::HEADER_BYTES..).unwrap_or_default();
         if !is_last || body.iter().any(|byte| *byte != 0) {
@@ -339,7 +347,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Links a segment to what came before it.
+    /// Checks that a segment continues the previous one.
     fn enter(&mut self, name: &str, header: &Segment) -> Result<(), OpenError> {
         let found = &mut self.found;
         if found.segments.is_empty() {
@@ -349,7 +357,11 @@ impl Replay<'_> {
         } else {
             let follows = found.segments.last().is_some_and(|last| last.ordinal + 1 == header.ordinal);
             if !follows || header.first_sequence != found.next_sequence || header.chain != found.chain {
-                return Err(corrupt(name, 0, "it does not follow the segment before it; some are missing"));
+                return Err(corrupt(
+                    name,
+                    0,
+                    "the segment does not follow the previous one; some segments are missing",
+                ));
             }
             if header.base != found.last {
                 // A snapshot from the leader replaced the log here.
@@ -362,7 +374,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Reads batches to the end of the segment; the offset where they end.
+    /// Reads all batches of a segment, and returns the offset where they end.
     fn batches(
         &mut self,
         name: &str,
@@ -382,7 +394,7 @@ impl Replay<'_> {
                 return Ok(at);
             }
             if !is_last && !planted!(DamageTakenForTear) {
-                return Err(corrupt(name, at, "a batch is damaged and later segments follow it"));
+                return Err(corrupt(name, at, "a batch is corrupted and later segments follow it"));
             }
             if !planted!(DamageTakenForTear) {
                 judge_tail(name, at, rest, header, self.found.next_sequence)?;
@@ -407,15 +419,15 @@ impl Replay<'_> {
         let found = &mut self.found;
         for entry in batch.entries {
             if (1..=found.base.0).contains(&entry.index) {
-                // A new leader replaced the tail that the segment begins after. The snapshot covers that place,
-                // else the segments before would still be here.
+                // A new leader replaced the entries that precede this segment. The snapshot covers them, or
+                // the earlier segments would still exist.
                 found.entries.clear();
                 found.base = (entry.index - 1, 0);
                 found.last = found.base;
             }
             let follows = entry.index > found.base.0 && entry.index <= found.last.0 + 1;
             if !follows || entry.term < found.base.1 || entry.index <= found.hard_state.commit {
-                return Err(corrupt(name, at, "an entry does not follow the entries before it"));
+                return Err(corrupt(name, at, "an entry does not follow the previous entries"));
             }
             found.entries.truncate((entry.index - found.base.0 - 1) as usize);
             found.last = (entry.index, entry.term);
@@ -427,7 +439,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Joins log and snapshot.
+    /// Combines the log with the snapshot.
     fn finish(self, snapshot: Snapshot) -> Result<Found, OpenError> {
         let mut found = self.found;
         let end = found.segments.last().map(Segment::name).unwrap_or_default();
@@ -438,25 +450,31 @@ impl Replay<'_> {
             };
         };
         if found.next_sequence <= sequence {
-            return Err(corrupt(&end, 0, "batches that were durable before the snapshot are missing"));
+            return Err(corrupt(&end, 0, "batches that were synced before the snapshot are missing"));
         }
         let (index, term) = (state.applied_index, state.applied_term);
         if found.base.0 > index {
-            return Err(corrupt(&file, 0, "it is older than the begin of the log; a newer one is missing"));
+            return Err(corrupt(
+                &file,
+                0,
+                "the snapshot is older than the start of the log; a newer one is missing",
+            ));
         }
         match found.term_at(index) == Some(term) {
             true => found.forget_to(index, term),
-            // The leader's snapshot was in place, and the crash came before the log was begun anew.
+            // The crash happened after the leader's snapshot was installed, but before the new log was
+            // started.
             false => found.restart_at(index, term),
         }
         found.hard_state.commit = found.hard_state.commit.max(index);
         if found.hard_state.term < found.last.1 {
-            // Only an install that the crash interrupted: no vote in that term can have left this node.
+            // This happens only after an interrupted snapshot install, so this node cannot have voted in that
+            // term.
             found.hard_state.term = found.last.1;
             found.hard_state.vote = 0;
         }
         if found.hard_state.commit > found.last.0 {
-            return Err(corrupt(&end, 0, "entries that were committed are missing"));
+            return Err(corrupt(&end, 0, "committed entries are missing"));
         }
         found.snapshot_index = index;
         found.state = Some(state);
@@ -465,7 +483,7 @@ impl Replay<'_> {
 }
 
 impl Found {
-    /// Begins a new log at a state that no log leads to.
+    /// Starts a new log from a given state, with no earlier entries.
     pub(crate) fn begin_at(&mut self, state: &State) {
         self.restart_at(state.applied_index, state.applied_term);
         self.snapshot_index = state.applied_index;
@@ -493,20 +511,21 @@ impl Found {
     }
 }
 
-/// A tail that is not whole: torn (`Ok`) or corrupt. The segment's salt makes sure that what looks like a batch is one.
+/// Classifies an incomplete tail as a torn write (`Ok`) or as corruption. The segment's salt ensures that
+/// other data cannot be mistaken for a batch.
 fn judge_tail(name: &str, at: usize, rest: &[u8], segment: &Segment, expected: u64) -> Result<(), OpenError> {
     let salt = segment.salt;
     if let Some(header) = batch::decode_header(rest, salt) {
         let beyond = rest.get(header.span()..).unwrap_or_default();
         return match () {
             () if header.sequence != expected => {
-                Err(corrupt(name, at, "a batch stands where another should"))
+                Err(corrupt(name, at, "a batch has the wrong sequence number"))
             }
             () if batch::decode(&header, rest, salt).is_some() => {
-                Err(corrupt(name, at, "a batch does not continue the chain of those before it"))
+                Err(corrupt(name, at, "a batch does not continue the checksum chain"))
             }
             () if beyond.iter().any(|byte| *byte != 0) => {
-                Err(corrupt(name, at, "a batch is damaged and later ones follow it"))
+                Err(corrupt(name, at, "a batch is corrupted and later batches follow it"))
             }
             () => Ok(()),
         };
@@ -516,7 +535,7 @@ fn judge_tail(name: &str, at: usize, rest: &[u8], segment: &Segment, expected: u
         batch::decode_header(tail, salt).is_some_and(|header| header.sequence > expected)
     });
     match later {
-        true => Err(corrupt(name, at, "a batch is damaged and later ones follow it")),
+        true => Err(corrupt(name, at, "a batch is corrupted and later batches follow it")),
         false => Ok(()),
     }
 }
@@ -534,15 +553,15 @@ fn read_snapshot<D: Disk>(disk: &D, identity: &Identity, index: Option<u64>) -> 
     check_owner(identity, snapfile::KIND, &file, &header)?;
     match snapfile::read(disk, &file)? {
         Ok(state) if state.applied_index == index => Ok(Some((file, sequence, state))),
-        Ok(_) => Err(corrupt(&file, 0, "the snapshot is not the one its name says")),
+        Ok(_) => Err(corrupt(&file, 0, "the snapshot does not match its file name")),
         Err(snapshot::SnapshotError::Codec(crate::codec::CodecError::Version(version))) => {
             Err(OpenError::OtherVersion { file, version: u32::from(version) })
         }
-        // Which says nothing of what is there.
+        // A read error does not mean that the file is corrupted.
         Err(snapshot::SnapshotError::Read(why)) => {
             Err(DiskError::new("reading", &file, io::Error::other(why)).into())
         }
-        Err(_) => Err(corrupt(&file, snapfile::HEADER_BYTES, "the snapshot's checksum or body is wrong")),
+        Err(_) => Err(corrupt(&file, snapfile::HEADER_BYTES, "the snapshot's checksum or body is invalid")),
     }
 }
 
@@ -550,7 +569,7 @@ fn check_owner(identity: &Identity, kind: Kind, name: &str, bytes: &[u8]) -> Res
     let file = name.to_owned();
     match identity.check_prefix(kind, bytes) {
         Prefix::Ours => Ok(()),
-        Prefix::NotAFile => Err(corrupt(name, 0, "it does not begin like a file of this store")),
+        Prefix::NotAFile => Err(corrupt(name, 0, "the file does not have a skein store header")),
         Prefix::OtherVersion(version) => Err(OpenError::OtherVersion { file, version }),
         Prefix::OtherCluster(found) => {
             Err(OpenError::OtherCluster { file, found, expected: identity.cluster })

@@ -1,4 +1,4 @@
-//! Decides the layout of a segment's first sector. Must not read batches (`batch`) nor judge damage (`recover`).
+//! The layout of a segment's header sector.
 
 use super::batch::Chain;
 use super::identity::{Identity, Kind, PREFIX_BYTES, array};

@@ -1,5 +1,6 @@
-//! Decides the bytes and the making of snapshot files: written aside, synced, read back, renamed, all of it step by step.
-//! Must not encode the state itself (`crate::snapshot`), nor keep a replica from its work: a step is short, however big the state.
+//! The format of snapshot files and how they are created: written to a temporary file, synced, verified and
+//! renamed. The work is split into short steps, so a large state does not block the replica.
+//! `crate::snapshot` encodes the state itself.
 
 use super::LogError;
 use super::identity::{Identity, Kind, PREFIX_BYTES, array};

@@ -1,4 +1,4 @@
-//! The log on a simulated disk: torn tails, corruption, and in `crashes` power cuts.
+//! Tests of the log on a simulated disk: torn writes, corruption and, in `crashes`, power loss.
 
 mod crashes;
 

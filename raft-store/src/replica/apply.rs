@@ -1,5 +1,6 @@
-//! Decides what a committed entry is: its type first, only then whether it is empty (an empty membership entry ends
-//! a joint state). Must not skip an entry: index, members and hash move with every one.
+//! Applies committed entries. The entry's type is checked before its length, because an empty membership
+//! entry ends a joint configuration. No entry is skipped: each one advances the applied index, the membership
+//! and the hash.
 
 use prost::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, Entry, EntryType};
@@ -96,7 +97,7 @@ impl<D: Disk> Replica<D> {
         match self.node.apply_conf_change(&change) {
             Ok(conf) => self.state.set_members(Members::from_raft(&conf)),
             // The same on every replica: the change does not fit the members, and they stay.
-            Err(error) => tracing::warn!(index = entry.index, %error, "membership entry refused by raft"),
+            Err(error) => tracing::warn!(index = entry.index, %error, "Raft rejected a membership entry"),
         }
         self.node.mut_store().let_state_go();
         self.state.mark_applied(entry.index, entry.term, &entry.data);

@@ -1,6 +1,6 @@
-//! Decides when a leader tells its followers how far the log is committed: with the next entries, or by itself when none come
-//! soon. Telling it at once, as raft does, costs each write as many messages again as its entries do.
-//! Must not hold back a commit for longer than a tick, nor while the members change.
+//! Batches commit notifications: the leader sends the commit index with the next entries, or separately if
+//! none follow soon. Sending it immediately, as raft-rs does, would double the messages per write. It is
+//! delayed by at most one tick, and never during a membership change.
 
 use super::Replica;
 use crate::disk::Disk;

@@ -1,7 +1,6 @@
-//! Decides how long a replica that hears no leader waits before it campaigns. Two that begin at once take each other's votes and
-//! nobody wins, so the voters have turns: the time from the least to the most is cut into as many parts as there are voters beside the
-//! leader that is missed, and each waits for a random time within its own part, in the order of their ids from the leader's on.
-//! Must not campaign, and must not read a clock: a time is a function of seed, term and attempt, so that runs replay.
+//! Election timeouts. To avoid split votes, the timeout range is divided into one slot per voter, excluding
+//! the lost leader, in ID order starting after that leader. Each voter picks a random time within its slot.
+//! The time depends only on the seed, term and attempt, so runs are reproducible.
 
 use std::sync::Arc;
 

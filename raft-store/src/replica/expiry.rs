@@ -1,5 +1,6 @@
-//! Decides when keys with a time to live go: the leader counts from when it applied them, anew from its election, and proposes
-//! their removal at the revision it knows. Must not remove anything itself, and must not be trusted as a lock: a new leader counts anew.
+//! Expiry of keys with a TTL. The leader counts from when it applied the key or was elected, whichever is
+//! later, and proposes deleting the key at the revision it knows. A new leader restarts the count, so a TTL
+//! is not safe as a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

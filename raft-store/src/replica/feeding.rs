@@ -1,6 +1,8 @@
-//! Joins feeds and raft. Decides nothing of who feeds whom (`feed` does): a fed batch becomes an append that raft judges like a
-//! leader's, and raft's answer becomes the feed's once it is durable. (A whole state: `installing`.)
-//! Must not let a feed look like a leader: what raft knows of its leader and of elections stays as it was for whoever votes or learns.
+//! Connects feeds to Raft. A batch from a feeder becomes an append that Raft validates like a leader's, and
+//! Raft's response becomes the feed's acknowledgement once it is durable. `installing` handles snapshots.
+//!
+//! A feed must never look like a leader: it does not change the leader or election state of a voter or
+//! learner.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -29,7 +31,7 @@ impl<D: Disk> Replica<D> {
                 }
             }
             Feed::Batch(batch) => self.take_batch(from, stream, batch),
-            Feed::Snapshot(_) => self.refuse(from, "a state in one message"),
+            Feed::Snapshot(_) => self.refuse(from, "single-message snapshots are not supported"),
             Feed::Piece(piece) => self.take_piece(from, stream, piece),
             Feed::Took { index, pieces, want } => {
                 self.feeder.took(self.now, from, stream, (index, pieces, want));
@@ -185,7 +187,7 @@ impl<D: Disk> Replica<D> {
             return self.say(from, stream, &Feed::Leave);
         }
         if !batch.is_sound() {
-            return self.refuse(from, "a fed batch that makes no sense");
+            return self.refuse(from, "invalid replication batch");
         }
         self.follower.heard(self.now, batch.news);
         let news = batch.news;
@@ -210,7 +212,7 @@ impl<D: Disk> Replica<D> {
             }
             Fit::Gap => self.say(from, stream, &Feed::Ack { index, fits: false }),
             Fit::Diverged(index) => self.differs(index),
-            Fit::Nonsense => self.refuse(from, "a fed batch that makes no sense"),
+            Fit::Nonsense => self.refuse(from, "invalid replication batch"),
         }
     }
 
@@ -242,7 +244,9 @@ impl<D: Disk> Replica<D> {
     /// This replica and its feeder hold different things: no more from there.
     fn differs(&mut self, index: u64) {
         let Some((feeder, stream)) = self.follower.differs(self.now, index) else { return };
-        tracing::error!(%feeder, index, "what this machine holds differs from what it was fed, which must never be: it takes no more from there. The leader compares all and names the odd one");
+        tracing::error!(%feeder, index, "this node's state differs from its replication source, which should never happen; \
+            replication from that source has stopped. The leader compares all nodes and reports the \
+            one that diverged");
         self.say(feeder, stream, &Feed::Leave);
         // What its feeder named as leader may hold other things too: no read is answered by what that said.
         if !self.is_member() {

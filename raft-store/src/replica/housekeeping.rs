@@ -1,5 +1,5 @@
-//! Decides when the replica tidies up by itself: the commit mark after a burst, snapshots of its own, how much of the log
-//! stays in memory, the history's age, snapshots that were sent and never reported. Must not write anything at rest.
+//! Periodic maintenance: persisting the commit index after a burst of writes, taking snapshots, trimming the
+//! in-memory log, compacting the history, and timing out snapshot transfers. An idle replica writes nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 

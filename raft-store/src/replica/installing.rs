@@ -1,8 +1,9 @@
-//! Takes a whole state from a feeder: piece by piece to the disk and into a state that grows, then in the place of log and state, as a
-//! leader's snapshot would.
+//! Installs a snapshot from a feeder. Each chunk is written to disk and decoded into a new state, which
+//! finally replaces the log and the state, as a leader's snapshot would.
 //!
-//! Decides when a piece is written and when the state is installed. No round is long, however big the state, but the one that frees the old
-//! state. That one stays until then, and objects that are the same in both lie in memory once. What is half taken goes when the feed changes. Must not let a feed look like a leader (`feeding`), and must not touch raft while it has something half done.
+//! Rounds stay short for any state size, except the round that frees the old state. Until then, objects that
+//! are equal in both states share memory. A partial snapshot is discarded when the feed changes. As in
+//! `feeding`, the feed must not look like a leader, and Raft must not be touched in the middle of a round.
 
 use raft::RawNode;
 use raft::eraftpb::HardState;
@@ -33,7 +34,7 @@ impl<D: Disk> Replica<D> {
             return self.say(from, stream, &Feed::Leave);
         }
         if piece.data.len() > limits::FEED_PIECE_BYTES || !piece.is_sound() {
-            return self.refuse(from, "a piece of a state that makes no sense");
+            return self.refuse(from, "invalid snapshot chunk");
         }
         self.follower.heard(self.now, piece.news);
         self.follower.takes_state(self.now);
@@ -90,7 +91,7 @@ impl<D: Disk> Replica<D> {
         let written = self.write_pieces(&mut growing)?;
         match () {
             () if !written => {
-                self.refuse(from, "the disk has no room for the state");
+                self.refuse(from, "not enough disk space for the replicated snapshot");
                 self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
             }
             () if growing.is_hopeless() => self.give_up(from)?,
@@ -131,7 +132,7 @@ impl<D: Disk> Replica<D> {
 
     /// What came was no state: no more from there, for long.
     fn give_up(&mut self, from: NodeId) -> Result<(), Fatal> {
-        self.refuse(from, "a fed state that cannot be used");
+        self.refuse(from, "invalid replicated snapshot");
         if let Some((feeder, stream)) = self.follower.shun(self.now) {
             self.say(feeder, stream, &Feed::Leave);
         }

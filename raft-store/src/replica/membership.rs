@@ -1,6 +1,6 @@
-//! Decides how members change: one change at a time, several members in one joint step, confirmed by the members
-//! that result, the joint state ended by whoever leads. Must not let a leader remove itself, nor choose members:
-//! that is the agent's.
+//! Membership changes, one at a time. A change that affects several nodes uses a joint configuration, which
+//! the current leader ends. A change succeeds once the resulting membership confirms it. A leader never
+//! removes itself. The agent chooses which changes to request.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::disk::Disk;
 use crate::effect::MemberChange;
 use crate::ids::{NodeId, ProposalId};
 
-/// The change under way here, if any.
+/// The membership change in progress, if any.
 #[derive(Default)]
 pub(super) struct Membership {
     change: Option<Change>,
@@ -26,7 +26,7 @@ struct Change {
 }
 
 impl Membership {
-    /// The change's id, if it was proposed in another term than `leading`.
+    /// Returns the pending change's ID if it was proposed in a term other than `leading`.
     pub(super) fn lost(&mut self, leading: Option<u64>) -> Option<ProposalId> {
         self.change.take_if(|change| Some(change.term) != leading).map(|change| change.id)
     }
@@ -45,7 +45,7 @@ impl<D: Disk> Replica<D> {
         self.answer(Some(id), outcome);
     }
 
-    /// Whether the change would change anything, or why it is not taken.
+    /// Validates a change, and returns whether it has any effect.
     fn judge_change(&self, changes: &[MemberChange]) -> Result<bool, Outcome> {
         if !self.leads() {
             return Err(Outcome::NotLeader { leader: self.leader() });
@@ -82,7 +82,7 @@ impl<D: Disk> Replica<D> {
             changes: changes.iter().map(single).collect(),
             context: Vec::new(),
         };
-        // What is queued was asked for before: it goes first.
+        // Queued proposals were requested earlier, so they go first.
         self.flush_proposals();
         if planted!(SecondChange) {
             self.node.raft.pending_conf_index = 0;
@@ -93,7 +93,8 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// A membership entry applied: the change is complete once the members are not joint.
+    /// Called after a membership entry is applied. The change is complete once the configuration is no longer
+    /// joint.
     pub(super) fn members_applied(&mut self, index: u64, term: u64) {
         let joint = self.state.members.is_joint();
         let Some(change) = &mut self.membership.change else { return };
@@ -106,7 +107,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// raft turns a change that it does not want into an empty entry, and says nothing.
+    /// Fails a change that raft-rs silently replaced with an empty entry.
     pub(super) fn change_overtaken(&mut self, index: u64, term: u64) {
         let ours = |change: &mut Change| change.index == index && change.term == term;
         if let Some(change) = self.membership.change.take_if(ours) {
@@ -114,18 +115,18 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Whoever leads ends a joint state, also one that an earlier leader began.
+    /// The leader ends any joint configuration, including one that an earlier leader started.
     pub(super) fn leave_joint_state(&mut self) {
         if planted!(JointNeverLeft) {
             return;
         }
         if self.state.members.is_joint() && self.is_established() && !self.node.raft.has_pending_conf() {
-            // Refused only while leadership moves; then the next leader does it.
+            // This fails only during a leadership transfer, and then the next leader does it.
             let _ = self.node.propose_conf_change(Vec::new(), ConfChangeV2::default());
         }
     }
 
-    /// A leader that a joint state's end left without a vote goes on leading in raft-rs until it is told.
+    /// raft-rs does not step down by itself when the end of a joint configuration removes the leader's vote.
     pub(super) fn step_down_if_removed(&mut self) {
         if self.leads() && !self.state.members.is_voter(self.config.id) && !planted!(LeaderLeaves) {
             let term = self.node.raft.term;
@@ -148,7 +149,7 @@ fn single(change: &MemberChange) -> ConfChangeSingle {
     ConfChangeSingle { change_type: kind as i32, node_id: change.node().0 }
 }
 
-/// The sets that result, in ascending order.
+/// The voters and learners after the changes, in ascending order.
 fn after(voters: &[NodeId], learners: &[NodeId], changes: &[MemberChange]) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut voters: BTreeSet<NodeId> = voters.iter().copied().collect();
     let mut learners: BTreeSet<NodeId> = learners.iter().copied().collect();
@@ -184,7 +185,8 @@ mod tests {
             };
             replica.advance(Millis(2)).unwrap().into_iter().filter_map(answer).collect()
         };
-        // As if raft knew of a change that we have overlooked: it puts an empty entry in ours' place.
+        // Pretend that Raft has a pending change that the replica missed, so that it replaces this one with
+        // an empty entry.
         replica.node.raft.pending_conf_index = u64::MAX;
         replica.propose_change(ProposalId(1), &[MemberChange::AddLearner(NodeId(2))]).unwrap();
         replica.node.raft.pending_conf_index = 0;

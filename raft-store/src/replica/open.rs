@@ -1,5 +1,5 @@
-//! Decides how a replica begins: as the first of a cluster, as one that joins, or from what its disk holds.
-//! Must not start over what is damaged.
+//! Opens a replica: as the first node of a new cluster, as a joining node, or from existing data. A corrupted
+//! store is an error and is never overwritten.
 
 use raft::{RawNode, ReadOnlyOption};
 
@@ -52,7 +52,7 @@ impl<D: Disk> Replica<D> {
             tracing::warn!(
                 file,
                 offset,
-                "the last batch was written incompletely when power was lost; it is cut"
+                "discarding the last log batch, which was only partly written before a power loss"
             );
         }
         let state = found.state.take().unwrap_or_default();

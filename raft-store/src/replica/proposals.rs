@@ -1,5 +1,5 @@
-//! Decides which proposals enter the log and how each gets its one answer. A leader's first is always its epoch.
-//! Must not forward: whoever does not lead says so.
+//! Admits proposals to the log and gives each exactly one response. A new leader's first proposal is always
+//! its epoch. Other nodes reject proposals; they do not forward them.
 
 use std::collections::BTreeMap;
 

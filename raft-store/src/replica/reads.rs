@@ -1,6 +1,8 @@
-//! Decides when a linearizable read may be served: after a read index that was asked for after the read came in, and
-//! once that index is applied. All reads that wait share a round; every attempt has its own context.
-//! Must not reuse a context (raft would answer with the older index) nor trust a lease.
+//! Linearizable reads. A read is served once a read index requested after its arrival has been applied.
+//! Waiting reads share one request.
+//!
+//! Every attempt has its own context, because Raft would answer a reused context with the older index. Leader
+//! leases are not used.
 
 use raft::{INVALID_ID, RawNode, ReadState, StateRole};
 
@@ -11,10 +13,10 @@ use crate::storage::Memory;
 use crate::timing::Timing;
 
 const CONTEXT_BYTES: usize = 24;
-/// Rounds under way at once; later reads wait for the next.
+/// The maximum number of read index requests in flight. Later reads wait for the next one.
 const ROUNDS: usize = 32;
 
-/// Names one attempt: who asks, in which start of its log, and a counter.
+/// Identifies one attempt: the requesting node, its log's start count, and a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadContext {
     pub(crate) asker: NodeId,
@@ -44,7 +46,7 @@ struct Round {
     index: Option<u64>,
 }
 
-/// All reads that wait.
+/// All pending reads.
 pub(super) struct Reads {
     next: ReadContext,
     waiting: Vec<(ReadId, Millis)>,
@@ -60,8 +62,8 @@ impl Reads {
         self.waiting.push((id, now));
     }
 
-    /// Begins a round for all that wait, if there is somebody to ask. Whom raft would not answer asks the leader by the context
-    /// that is returned.
+    /// Requests a read index for all waiting reads, if a leader is known. A non-member cannot use Raft for
+    /// this, and sends the returned context to the leader itself.
     pub(super) fn begin_rounds(
         &mut self,
         node: &mut RawNode<Memory>,
@@ -83,7 +85,7 @@ impl Reads {
         (!by_raft).then_some(context)
     }
 
-    /// Takes raft's answers, and gives out those that others asked for.
+    /// Handles Raft's read states, and returns those that other nodes requested.
     pub(super) fn answered(&mut self, states: Vec<ReadState>) -> Vec<(ReadContext, u64)> {
         if states.is_empty() {
             return Vec::new();
@@ -97,14 +99,14 @@ impl Reads {
         others
     }
 
-    /// The index that confirms the round of this context.
+    /// Records the read index for the request with this context.
     pub(super) fn confirmed(&mut self, context: ReadContext, index: u64) {
         if let Some(round) = self.rounds.iter_mut().find(|round| round.context == context) {
             round.index.get_or_insert(index);
         }
     }
 
-    /// Gives out the reads whose index is applied.
+    /// Releases the reads whose read index has been applied.
     pub(super) fn release(&mut self, applied: u64, revision: Revision, effects: &mut Vec<Effect>) {
         let is_ready = |round: &mut Round| {
             round.index.is_some_and(|index| index <= applied || planted!(ReadBeforeApply))
@@ -114,7 +116,7 @@ impl Reads {
         }
     }
 
-    /// Begins unanswered rounds anew and fails what waited too long.
+    /// Retries unanswered requests, and fails reads that have timed out.
     pub(super) fn tick(&mut self, now: Millis, timing: &Timing, effects: &mut Vec<Effect>) {
         if self.waiting.is_empty() && self.rounds.is_empty() {
             return;
@@ -129,12 +131,13 @@ impl Reads {
         effects.extend(failed.into_iter().map(|(id, _)| Effect::ReadFailed { id, reason }));
     }
 
-    /// raft drops what it was asked when the leader changes, and says nothing.
+    /// Retries all requests, because raft-rs silently drops them when the leader changes.
     pub(super) fn leader_changed(&mut self) {
         self.retry(|_| true);
     }
 
-    /// Whoever confirmed may hold something else: all are asked anew.
+    /// Discards confirmed indexes and retries all reads, because the node that confirmed them may have
+    /// diverged.
     pub(super) fn distrust(&mut self) {
         let rounds = std::mem::take(&mut self.rounds);
         self.waiting.extend(rounds.into_iter().flat_map(|round| round.reads));

@@ -1,6 +1,6 @@
-//! Decides what a replica whose disk is full or slow still does. Full: a reserve keeps the log going for a while, writes are
-//! refused with what to do, entries from a leader are not taken (they come again), and a leader hands over. Slow: a leader hands over.
-//! Must not lose anything, nor answer what is not durable.
+//! Behaviour when the disk is full or slow. In both cases a leader transfers leadership. On a full disk,
+//! reserved space keeps the log working for a while, writes are rejected, and entries from the leader are
+//! dropped until they are resent. Nothing is lost, and nothing is acknowledged before it is durable.
 
 use std::cmp::Reverse;
 
@@ -93,7 +93,7 @@ impl<D: Disk> Replica<D> {
             self.slow_disk.handed_over = Some(self.now);
             self.slow_disk.in_vain += u32::from(self.log.is_disk_full());
             self.slow_disk.slow_in_a_row = 0;
-            tracing::warn!(to = %heir, full = self.log.is_disk_full(), "the disk of this leader is full or slow: it hands over");
+            tracing::warn!(to = %heir, full = self.log.is_disk_full(), "the leader's disk is full or slow; transferring leadership");
             self.node.transfer_leader(heir.0);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Decides nothing: gathers what an operator and the autopilot look at.
+//! Collects the replica's status for operators and the autopilot.
 
 use raft::ProgressState;
 

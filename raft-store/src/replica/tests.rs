@@ -1,4 +1,4 @@
-//! One leader, and a peer that says only what a test says for it: what is bounded, shared, given up and refused.
+//! Tests of one leader against a scripted peer: limits, batching, timeouts and rejections.
 
 mod appends;
 

@@ -1,4 +1,4 @@
-//! Rescues from a survivor's disk and from backups.
+//! Tests of recovery from a surviving node's disk and from backups.
 
 use super::*;
 use crate::command::{Command, Compare, Expect, Op};

@@ -1,7 +1,7 @@
-//! Makes a state of bytes that come piece by piece, cut anywhere.
+//! Incremental snapshot decoder that accepts chunks split at any byte.
 //!
-//! Decides how far the bytes that are there reach, and whether all of them together are a state. What it takes of memory grows with
-//! what came, whatever is announced. Must not be asked for the state before the end: what is half there is nothing.
+//! Memory use grows with the data received, not with the lengths that it declares. The state is valid only
+//! after the last chunk.
 
 use std::sync::Arc;
 
@@ -178,7 +178,7 @@ impl Decoder {
                 Ok(State { objects: self.objects.ordered, content: self.objects.content, ..self.state })
             }
             Place::Over => Err(SnapshotError::Members),
-            _ => Err(CodecError::Malformed("UnexpectedEnd: it ends before the state does".into()).into()),
+            _ => Err(CodecError::Malformed("UnexpectedEnd: the snapshot is truncated".into()).into()),
         }
     }
 

@@ -1,6 +1,6 @@
-//! Decides what each command does to the state. Deterministic: the same commands in the same order give the same
-//! state, answers and hash on every replica and version.
-//! Must not fail: whatever is wrong with a command becomes its answer.
+//! Applies commands to the state. This is deterministic: the same commands in the same order give the same
+//! state, results and hash on every replica and version. It cannot fail; an invalid command gets an error as
+//! its result.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::ids::{Epoch, Revision, SessionId};
 use crate::version::Version;
 
 impl State {
-    /// Applies the command of the entry (index, term), whose bytes were `data`.
+    /// Applies the command of the entry at `index` and `term`. `data` is the encoded command.
     pub(crate) fn apply(&mut self, index: u64, term: u64, command: Command, data: &[u8]) -> Outcome {
         let outcome = match command {
             Command::Epoch { term } => self.begin_epoch(term),
@@ -142,7 +142,8 @@ impl State {
 
     fn write(&mut self, op: &Op, revision: Revision) {
         match op {
-            // A time that begins or ends is a change, with the same bytes too: what counts it goes by revisions.
+            // Adding or removing a TTL is a change even if the value is the same, because expiry tracks
+            // revisions.
             Op::Put { key, value } => {
                 let same = self.ttls.remove(key).is_none();
                 self.put(key, value, same, revision);
@@ -155,7 +156,7 @@ impl State {
         }
     }
 
-    /// Sets a key; the same value again is no change, if `skip_equal`.
+    /// Sets a key. With `skip_equal`, writing the same value again is not a change.
     fn put(&mut self, key: &Key, value: &Value, skip_equal: bool, revision: Revision) {
         let before = self.get(&key.0).cloned();
         if skip_equal && before.as_ref().is_some_and(|entry| *entry.value() == *value.0) {

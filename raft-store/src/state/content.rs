@@ -1,8 +1,8 @@
-//! A sum over what all keys hold: equal for equal contents, in whatever order they came to be.
+//! An order-independent checksum of all keys, values and revisions.
 //!
-//! Decides how a key, its value and its revisions become a number. A change takes the old entry's number out and puts the new one's in, so
-//! that a replica whose value is not what it should be shows as soon as that key is written, and one that read wrong bytes at once: the
-//! sum is made anew from the keys at each start. Must not be taken for a defence against forgers: it finds accidents.
+//! A write removes the old entry's hash and adds the new one's, so a replica with a wrong value is detected
+//! when that key is next written. The checksum is recomputed at startup, which detects misread data
+//! immediately. It detects accidental corruption, not tampering.
 
 use twox_hash::{XxHash3_64, XxHash3_128};
 

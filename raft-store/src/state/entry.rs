@@ -1,8 +1,6 @@
-//! What a key holds, and a change of it: one allocation for a key, its value and its revisions, shared by the objects, the history and
-//! every view.
-//!
-//! Decides how both lie in memory, and how they become bytes in snapshots and answers (docs/formats/raft-store.md). Must not decide which
-//! revisions a key gets (`apply`).
+//! Entries and changes: their memory layout and their encoding in snapshots and responses
+//! (docs/formats/raft-store.md). A key, its value and its revisions use one allocation, shared by the
+//! objects, the history and all views.
 
 use bincode::de::{BorrowDecoder, Decoder};
 use bincode::enc::Encoder;
@@ -181,11 +179,11 @@ impl<'de, C> BorrowDecode<'de, C> for Change {
         let mut entry = || match u8::decode(decoder)? {
             0 => Ok(None),
             1 => borrow_held(key, decoder).map(Some),
-            _ => Err(DecodeError::Other("an option that is neither none nor some")),
+            _ => Err(DecodeError::Other("invalid option tag")),
         };
         let (before, after) = (entry()?, entry()?);
         match (&before, &after) {
-            (None, None) => Err(DecodeError::Other("a change of nothing into nothing")),
+            (None, None) => Err(DecodeError::Other("a change has neither an old nor a new value")),
             _ => Ok(Change { revision, before, after }),
         }
     }

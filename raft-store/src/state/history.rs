@@ -1,6 +1,6 @@
-//! Decides how much of the past can be watched: the window of changes, bounded by count and bytes when it grows and
-//! moved by `Command::Compact`. Part of the replicated state, so every rule here is deterministic.
-//! Must not look at time: the leader does and proposes a floor.
+//! The window of recent changes that watches are served from. It is limited by count and size, and advanced
+//! by `Command::Compact`. It is part of the replicated state, so it never reads a clock: the leader proposes
+//! compaction by age.
 
 use imbl::Vector;
 

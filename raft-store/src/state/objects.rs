@@ -1,9 +1,9 @@
-//! A state's objects in the order of their keys: a B+tree whose versions share what is the same in both (path copying; Driscoll et al.,
-//! "Making Data Structures Persistent", 1989).
+//! The objects in key order, as a persistent B+tree whose versions share unchanged nodes (path copying;
+//! Driscoll et al., "Making Data Structures Persistent", 1989).
 //!
-//! Decides which leaf a key lies in, and when leaves are split and joined. Must not know what is written or why (`apply`). Why not a
-//! library's: that of `imbl` takes 30 bytes for each of keys that ascend where this takes 12, as its leaves are half full then, and short; and
-//! it parts its nodes by entries, which keeps what their keys once held (docs/decisions/0125).
+//! The tree in `imbl` needs 30 bytes per key for ascending inserts, where this one needs 12, because its
+//! leaves are small and stay half full. It also uses whole entries as separators, which keeps old values
+//! alive (docs/decisions/0125).
 
 use std::slice;
 use std::sync::Arc;
@@ -257,7 +257,7 @@ impl Node {
                 left.lows.extend(right.lows.iter().cloned());
                 left.children.extend(right.children.iter().cloned());
             }
-            _ => unreachable!("neighbours are equally deep"),
+            _ => unreachable!("sibling nodes have the same depth"),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Decides what a repeated request gets: the answer it got before, or "unknown", never a second application.
-//! Part of the replicated state. Must not end a session by itself: only log commands do.
+//! Request deduplication. A retried request gets its earlier result or "unknown", and is never applied twice.
+//! Sessions are part of the replicated state, so only log commands end them.
 
 use std::sync::Arc;
 
@@ -10,18 +10,19 @@ use crate::command::Outcome;
 use crate::ids::Revision;
 use crate::limits;
 
-/// About what the window of one takes in a snapshot.
+/// The approximate size of one session's window in a snapshot.
 pub(crate) const RECORD_BYTES: u64 = 24 * limits::SESSION_WINDOW as u64;
 
 /// One open session.
 #[derive(Clone, Default)]
 pub(crate) struct Session {
     answers: OrdMap<u64, Answer>,
-    /// Every sequence at or below this has left the window or was never seen before it did.
+    /// Sequence numbers up to this one are too old for the window, so their outcome is unknown.
     forgotten: u64,
 }
 
-/// An outcome in a third of its length: each record copies a leaf of them. What is rare has an allocation of its own.
+/// A compact `Outcome`, a third of the size, because recording a result copies a whole tree leaf of them.
+/// Rare variants are boxed.
 #[derive(Clone)]
 enum Answer {
     Applied { revision: Revision, changed: bool },
@@ -55,7 +56,7 @@ pub(crate) struct SessionRecord {
     answers: Vec<(u64, Outcome)>,
 }
 
-/// What is known of a request.
+/// What is known about a request.
 pub(crate) enum Seen {
     Never,
     Answered(Outcome),

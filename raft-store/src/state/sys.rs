@@ -1,10 +1,10 @@
-//! Bytes that many share and nobody changes, in slots of pages of their own: what a key holds lives for years, and lies apart from what
-//! lives for milliseconds.
+//! A slab allocator for immutable, shared byte strings. It keeps long-lived entries apart from short-lived
+//! buffers.
 //!
-//! Decides where such bytes lie, and when their memory is free again. Must not know what they mean (`entry` does). Why not `Arc<[u8]>`: its
-//! pointer is twice as long, and between keys the allocator leaves holes of what a transient buffer had more than a key
-//! (docs/decisions/0119). All slots of a page have one length (Bonwick, "The Slab Allocator", 1994). Pages are short, so that few keys that stay keep
-//! one, and what is empty serves keys of any length.
+//! `Arc<[u8]>` is not used because its pointer is twice as large, and transient buffers between the entries
+//! would fragment the heap (docs/decisions/0119). All slots of a page have the same size (Bonwick, "The Slab
+//! Allocator", 1994). Pages are small, so a few surviving keys pin little memory, and an empty page can be
+//! reused for any size.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
@@ -179,7 +179,7 @@ const EXTENT_BYTES: usize = PAGES * PAGE_BYTES;
 
 const EXTENT: Layout = match Layout::from_size_align(EXTENT_BYTES, PAGE_BYTES) {
     Ok(layout) => layout,
-    Err(_) => panic!("an extent's size and alignment make sense"),
+    Err(_) => panic!("an extent's size and alignment are valid"),
 };
 
 /// Pages for all classes.

@@ -1,7 +1,6 @@
-//! The log's last entries in memory. Their bytes lie one after another in blocks: an entry stays here for seconds, what is made of it for
-//! years, and a heap in which both lie side by side is full of holes (a sixth of a voter's memory, measured).
-//!
-//! Decides where an entry's bytes lie and when a block goes. Must not decide which entries are kept (`Memory` does).
+//! The most recent log entries, stored contiguously in blocks of memory. Entries live here for seconds, while
+//! the objects created from them live for years. Allocating both from one heap would waste a sixth of a
+//! voter's memory on fragmentation.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,6 @@
-//! C6 while a run goes on: one change of members at a time, joint states that end, and three voters that stay three.
-//!
-//! Decides from what leaves a leader, from what has been applied, and from who reaches whom. Must not ask a replica what it thinks of a
-//! change, nor hurt anything.
+//! Checks property C6 during a run: one membership change at a time, joint configurations end, and three
+//! voters never shrink to fewer. It uses only the leader's messages, applied entries and network
+//! reachability, never a replica's own opinion.
 
 use std::collections::{BTreeMap, BTreeSet};
 

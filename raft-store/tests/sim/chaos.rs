@@ -1,5 +1,6 @@
-//! Many seeds. First anything may fail and nothing wrong may be seen; then only a quorum of the voters is healed, all else stays
-//! broken, and progress is demanded; then everything heals and everybody must agree.
+//! Randomized runs over many seeds, in three phases. First any fault may occur, and safety must hold. Then
+//! only a quorum is healed, and the cluster must make progress. Finally everything is healed, and all nodes
+//! must converge.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

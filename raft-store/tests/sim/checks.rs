@@ -1,5 +1,5 @@
-//! What must hold, whatever happens: independent models that see only effects and views. The names C1 … A7 are those of
-//! docs/decisions/0110.
+//! Safety properties, checked by independent models that see only effects and views. The names C1 … A7 are
+//! defined in docs/decisions/0110.
 
 use std::collections::BTreeMap;
 

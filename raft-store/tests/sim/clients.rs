@@ -1,6 +1,6 @@
-//! Clients that write, delete, swap and read, repeat what they are unsure of at other nodes, and read at any node; they know what was
-//! acknowledged to them and demand it back. Among them are controllers of every epoch that ever began, the deposed ones too, and
-//! some whose session was closed. What clients demand at the end is in `verify`.
+//! Simulated clients that write, delete, compare-and-swap and read at any node, retry uncertain requests
+//! elsewhere, and verify that acknowledged writes persist. They include controllers of current and deposed
+//! leaders, and clients with closed sessions. The final checks are in `verify`.
 
 mod verify;
 

@@ -1,4 +1,4 @@
-//! Named stories of machines whose clocks or processors do not keep up.
+//! Scenarios with drifting clocks or slow CPUs.
 
 use raft_store::*;
 

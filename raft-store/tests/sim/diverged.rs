@@ -1,4 +1,4 @@
-//! Named stories of an observer that holds something else than those that feed it.
+//! Scenarios in which an observer's state has diverged from its feeders'.
 
 use raft_store::consistency::compare;
 use raft_store::*;

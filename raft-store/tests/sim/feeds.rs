@@ -1,4 +1,4 @@
-//! Stories of members that do not vote: who feeds them, what happens when that one dies, and what they may be asked.
+//! Scenarios with observers: choice of feeder, feeder failure, and the requests that observers serve.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What a cluster still does where disks are full (docs/decisions/0127).
+//! Scenarios with full disks (docs/decisions/0127).
 
 use raft_store::*;
 

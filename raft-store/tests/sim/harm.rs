@@ -1,4 +1,5 @@
-//! What is done to a cluster. Each run draws its own mix, so that some are all loss and others all power cuts.
+//! Fault injection. Each run draws its own mix of faults, so some runs have mostly packet loss and others
+//! mostly power loss.
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};

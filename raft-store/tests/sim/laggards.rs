@@ -1,4 +1,4 @@
-//! Named stories of a follower that lacks more than a message may hold: of entries, or of a state.
+//! Scenarios with a follower that is missing more entries or state than fit in one message.
 
 use raft_store::*;
 

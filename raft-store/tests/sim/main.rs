@@ -1,6 +1,9 @@
-//! Whole clusters of production replicas on one thread: virtual time, bad disks, a bad network, all from one seed.
-//! `world` moves things, `harm` hurts them, `checks`, `changes`, `times`, `watchers` and `raft_store::check` judge apart from the code under test, `chaos` and
-//! `scenarios` are the tests, `planted` tests the tests. `make sim SEEDS=…` runs more of it.
+//! Deterministic simulation of clusters of production replicas on one thread, with virtual time and faulty
+//! disks and networks, all from one seed.
+//!
+//! `world` runs the simulation and `harm` injects faults. `checks`, `changes`, `times`, `watchers` and
+//! `raft_store::check` are the checkers. `chaos` and `scenarios` are the tests, and `planted` tests the
+//! simulator itself. `make sim SEEDS=…` runs more seeds.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a whole test crate")]
 

@@ -1,6 +1,5 @@
-//! A majority of the voters is healed, and all others stay broken, each in its own way.
-//!
-//! Decides how. Must not hurt the core, nor what is between its members.
+//! The phase in which a quorum and the links within it are healed, while every other node stays broken in its
+//! own way.
 
 use rand::Rng;
 

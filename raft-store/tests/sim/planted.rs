@@ -1,4 +1,5 @@
-//! The test of the tests: each planted bug is found within a budget of seeds, and without one the same stories and seeds find nothing.
+//! Tests of the simulator: it finds each planted bug within a budget of seeds, and finds nothing in the same
+//! runs without one.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! Named stories of power cuts between what leaves a machine and what its disk holds.
+//! Scenarios with a power loss between sending a message and syncing the disk.
 
 use raft_store::*;
 

@@ -1,4 +1,4 @@
-//! Named stories of a leader that nobody answers.
+//! Scenarios with a leader that gets no responses.
 
 use raft_store::*;
 

@@ -1,4 +1,4 @@
-//! A round in its steps: what leaves after which of them, and what may be relied on then.
+//! Tests of the steps of a round: which messages are sent after each step, and what is durable by then.
 
 use raft_store::*;
 

@@ -1,4 +1,4 @@
-//! Named stories, each one fact. Finds of the chaos runs end up here.
+//! Scenarios that each test one property. Bugs found by the randomized runs get a regression test here.
 
 use raft_store::*;
 

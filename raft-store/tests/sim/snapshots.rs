@@ -1,4 +1,4 @@
-//! Named stories of snapshots whose connection does not hold.
+//! Scenarios with snapshot transfers over a failing connection.
 
 use raft_store::*;
 

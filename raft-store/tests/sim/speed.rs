@@ -1,4 +1,4 @@
-//! How fast the simulator is: `make sim-speed`. Decides nothing; a figure is printed and judged by whoever reads it.
+//! Prints the simulator's speed (`make sim-speed`).
 
 use raft_store::*;
 

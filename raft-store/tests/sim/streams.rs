@@ -1,4 +1,4 @@
-//! Commands that follow each other: what a leader tells whom, and when.
+//! Tests of consecutive commands: which messages the leader sends, and when.
 
 use raft_store::*;
 

@@ -1,9 +1,9 @@
-//! A7: keys with a time to live. The leader in whose term a key goes has counted the whole time by its own clock, from when somebody
-//! first showed the write or from when it was elected, whichever came later; a key that was written to stay, or again, stays.
+//! Checks property A7, keys with a TTL. A key expires only after the leader has counted the whole TTL on its
+//! own clock, starting from the later of the write becoming visible and its election. A key that was
+//! rewritten, with or without a TTL, does not expire on the old one.
 //!
-//! Decides from views, from who led in which term and from the nodes' clocks. A clock that runs fast, or jumps ahead (a machine that
-//! slept), shortens the time by that much and no more, and only where the leader's own does. Must not ask a
-//! replica what it counts.
+//! A leader's clock that runs fast or jumps ahead may shorten the TTL by that amount and no more. The check
+//! uses views, the leader of each term and the nodes' clocks, never a replica's own timers.
 
 use std::collections::BTreeMap;
 

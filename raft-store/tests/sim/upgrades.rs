@@ -1,4 +1,4 @@
-//! Clusters whose machines run different binaries.
+//! Scenarios with nodes that run different versions.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -88,7 +88,7 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     let said = catch_unwind(AssertUnwindSafe(|| world.run_for(3_000))).unwrap_err();
     let said = said.downcast_ref::<String>().cloned().unwrap_or_default();
     let wanted = format!(
-        "it needs cluster version {newer}, and this binary supports up to {old}; upgrade skein on this machine"
+        "requires cluster version {newer}, but this binary supports up to {old}; upgrade skein on this node"
     );
     assert!(said.contains("node 3") && said.contains(&wanted), "{said}");
     let config = world.config(3, 9);
@@ -101,6 +101,6 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     let ours = Config { supported: Supported::OURS, ..config.clone() };
     drop(rescued.begin_anew(disk.clone(), ours, &Transaction::default()).unwrap());
     let error = Replica::open(disk, config).err().map(|error| error.to_string()).unwrap_or_default();
-    let wanted = format!("is of a cluster at version {newer}, and this binary supports {old} to {old}");
+    let wanted = format!("belongs to a cluster at version {newer}, but this binary supports {old} to {old}");
     assert!(error.contains(&wanted), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Named stories of who votes: changes that come too early, and deaths that leave too few.
+//! Scenarios with voter changes: premature changes, and failures that leave too few voters.
 
 use raft_store::*;
 

@@ -1,5 +1,6 @@
-//! A4 and A5: watchers that list once, then live from changes alone, at whichever node they find awake. What they have put
-//! together must be what a list shows, the old objects in changes what they had, and no revision may be missed.
+//! Checks properties A4 and A5 with watchers that list once and then follow changes at any running node.
+//! Their accumulated state must match a list, each change's old value must match what they had, and no
+//! revision may be missed.
 
 use std::collections::BTreeMap;
 

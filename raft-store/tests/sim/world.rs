@@ -1,4 +1,4 @@
-//! Nodes, disks, network and time. Decides nothing about what should happen: the seed and the test do.
+//! The simulated nodes, disks, network and time, driven by the seed and the test.
 
 mod agenda;
 mod asleep;

@@ -1,4 +1,5 @@
-//! Who has a feeder's places, who gives his up, and whom those are sent to that get none.
+//! Tests of a feeder's subscriber limit: who is admitted, who is evicted, and where rejected observers are
+//! redirected.
 
 use super::*;
 

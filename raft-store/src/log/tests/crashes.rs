@@ -1,4 +1,4 @@
-//! Power cuts at every sync and every step.
+//! Tests that simulate a power loss at every sync and every step.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What a leader sends to a follower that lags: how long a message gets, and how many are on their way.
+//! Tests of appends to a lagging follower: message size and the number of messages in flight.
 
 use super::*;
 

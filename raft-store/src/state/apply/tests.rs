@@ -1,4 +1,4 @@
-//! What commands do to the state, and what they refuse.
+//! Tests of each command's effect on the state, and of rejected commands.
 
 use super::*;
 use crate::ids::NodeId;

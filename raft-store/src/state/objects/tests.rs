@@ -1,4 +1,4 @@
-//! The tree against a map of the standard library, how full its leaves get, and that it keeps nothing alive.
+//! Tests of the tree against a standard library map, of leaf fill, and that removed entries are freed.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,5 @@
-//! What clients demand at the end of a run: all that was acknowledged is there, hot keys were registers, and closed sessions ended.
-//!
-//! Decides from what was answered and what watchers were told. Must not hurt anything.
+//! The clients' final checks: every acknowledged write is present, contended keys were linearizable, and
+//! closed sessions have ended.
 
 use super::*;
 use raft_store::check::linear::{Undecided, within};

@@ -1,6 +1,5 @@
-//! What happens next: events by the millisecond, those of one in the order in which they were made.
-//!
-//! Decides only that order. Nearly all events lie a few milliseconds ahead: those wait in a ring with a place for each, the others aside.
+//! The event queue, ordered by millisecond and then by insertion. Almost all events are only a few
+//! milliseconds ahead and go into a ring buffer; later ones are stored separately.
 
 use std::collections::{BTreeMap, VecDeque};
 

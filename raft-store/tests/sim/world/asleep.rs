@@ -1,7 +1,5 @@
-//! A process that does not run, for it is paused or waits for its disk: what comes meanwhile waits for it, and it goes on with that as if no
-//! time had passed.
-//!
-//! Decides how much of it the machine keeps. Must not decide who sleeps (`harm`).
+//! A process that is paused or blocked on its disk. A limited amount of input is queued for it, and it
+//! resumes as if no time had passed.
 
 use super::*;
 

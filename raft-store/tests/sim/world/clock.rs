@@ -1,6 +1,4 @@
-//! A machine's monotonic clock: how fast it runs, that it is ahead, that it stands still.
-//!
-//! Decides what it shows at a true time. It never goes back: no such clock does, and a replica is told no other time.
+//! A node's simulated monotonic clock, which can drift, jump ahead or stall, but never goes backwards.
 
 use raft_store::Millis;
 

@@ -1,6 +1,5 @@
-//! C3 and C5 at the moment when a promise or an answer leaves: what would be left of it if the power went everywhere now.
-//!
-//! Decides from copies of the disks, opened after the worst power cut. Must not change a replica that runs.
+//! Checks properties C3 and C5 whenever an acknowledgement or response is sent: it must hold even if all
+//! nodes lost power at that moment. The check opens copies of the disks after a worst-case power loss.
 
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};

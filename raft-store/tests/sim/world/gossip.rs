@@ -1,6 +1,5 @@
-//! What a machine takes for true about the others.
-//!
-//! Decides whom it suspects, from whom it reaches, and wrongly now and then. Must not know who is broken for good.
+//! Simulated failure detection: a node suspects the peers that it cannot reach, and occasionally a healthy
+//! one.
 
 use super::*;
 

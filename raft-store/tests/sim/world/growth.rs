@@ -1,4 +1,4 @@
-//! How a test gets the members that it wants. Decides in which order they become what they shall be; must not hurt anything.
+//! Grows a simulated cluster to the membership that a test needs.
 
 use super::*;
 

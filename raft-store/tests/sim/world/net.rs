@@ -1,6 +1,5 @@
-//! The network between the simulated machines: what is lost, doubled, late or spoilt on the way, and what may leave at all.
-//!
-//! Decides the fate of one message. Must not look into what it means, but for promises (C4, C5).
+//! The simulated network, which drops, duplicates, delays and corrupts messages. It inspects them only to
+//! check properties C4 and C5.
 
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};

@@ -1,6 +1,4 @@
-//! The nodes by their ids, which count from 1 on without a gap: one is looked up several times at each event.
-//!
-//! Decides nothing; who is there, and how it fares, is for `World`.
+//! Fast lookup of simulated nodes by ID. IDs are consecutive, starting at 1.
 
 use std::ops::Index;
 

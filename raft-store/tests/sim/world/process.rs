@@ -1,6 +1,5 @@
-//! How processes and machines end and come back, and what their disks keep of it.
-//!
-//! Decides what a death leaves behind. Must not decide when one happens (`harm`).
+//! Crashes and restarts of processes and machines, and what their disks retain. `harm` chooses when they
+//! happen.
 
 use super::*;
 

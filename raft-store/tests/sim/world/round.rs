@@ -1,6 +1,5 @@
-//! One round of a replica as its driver runs it, and what becomes of its effects.
-//!
-//! Decides at which of a round's steps the power goes. Must not look into what a message means (`net`).
+//! Runs one round of a replica as the real driver does, and performs its effects. Power can be lost at any
+//! step.
 
 use super::*;
 

@@ -1,7 +1,7 @@
-//! Building an image from a Dockerfile: stage by stage, instruction by instruction.
+//! Builds an image from a Dockerfile, stage by stage, reusing a cached layer when a step's inputs are
+//! unchanged.
 //!
-//! Decides what each step rests on, and so when a layer of the cache will do. Blocks. Must not run anything or know a cluster: a
-//! [`Machine`] does.
+//! All calls block. Running containers and accessing the cluster are delegated to a [`Machine`].
 
 mod copy;
 mod draft;
@@ -33,14 +33,14 @@ use crate::store::StagedTree;
 use crate::{Digest, ImageStore, Layer, Loaded};
 use stages::Base;
 
-/// What is to be built.
+/// The options of a build.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Wish {
-    /// Its text.
+    /// The contents of the Dockerfile.
     pub dockerfile: String,
     pub context: PathBuf,
-    /// The text of `.dockerignore`.
+    /// The contents of `.dockerignore`.
     pub ignore: String,
     pub args: Variables,
     pub labels: Variables,
@@ -49,43 +49,43 @@ pub struct Wish {
     pub no_cache: bool,
 }
 
-/// What a step has made, as the cache keeps it.
+/// The cached result of a build step.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Made {
-    /// None where it changed no file.
+    /// `None` if the step changed no files.
     pub layer: Option<Layer>,
     pub created: Timestamp,
 }
 
-/// How far a build is.
+/// A progress message of a build.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Progress {
-    /// The next step begins.
+    /// The next step is starting.
     Step(String),
     Cached(bool),
     Output(String),
 }
 
-/// What a build needs of the world.
+/// The external operations that a build needs.
 pub trait Machine {
     fn now(&self) -> Timestamp;
-    /// The manifest of an image, all of whose blobs are in the store then.
+    /// Fetches an image's blobs into the store, and returns its manifest.
     fn image(&self, name: &str) -> io::Result<Digest>;
-    /// What a step with this key has made, if its blob can be had.
+    /// The cached result for this key, if its blob is available.
     fn recall(&self, key: &Digest) -> Option<Made>;
     fn remember(&self, key: &Digest, made: &Made);
-    /// What a command changes; an error unless it succeeds.
+    /// Runs a command and returns its file changes. It is an error if the command fails.
     fn run(&self, run: Run) -> io::Result<Option<Layer>>;
     fn download(&self, url: &str, to: &mut File) -> io::Result<()>;
-    /// Fails once nobody waits for the build any more.
+    /// Reports progress. Fails once the client has disconnected.
     fn tell(&self, progress: Progress) -> io::Result<()>;
 }
 
-/// Why a step made nothing.
+/// Why a build step failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
-    /// The instruction asks for what cannot be.
+    /// The instruction is invalid.
     #[error("{0}")]
     Wrong(String),
     #[error(transparent)]
@@ -102,7 +102,7 @@ impl From<String> for StepError {
     }
 }
 
-/// Builds the image. Its blobs are in the store afterwards.
+/// Builds the image and adds its blobs to the store.
 pub fn build(
     wish: &Wish,
     store: &ImageStore,
@@ -132,7 +132,7 @@ struct Build<'a> {
     sums: &'a Sums,
     machine: &'a dyn Machine,
     context: Node,
-    /// The files of `scratch`.
+    /// The empty filesystem of `scratch`.
     empty: StagedTree,
     built: BTreeMap<usize, Draft>,
 }
@@ -189,24 +189,25 @@ impl Build<'_> {
             Base::Scratch => Ok(Draft::default()),
             Base::Image(name) => Draft::of(self.store, &self.machine.image(name)?),
             Base::Stage(index) => {
-                Ok(self.built.get(index).ok_or("that stage is not built by now".to_string())?.clone())
+                Ok(self.built.get(index).ok_or("that stage has not been built yet".to_string())?.clone())
             }
         }
     }
 
-    /// The root of an image's files.
+    /// The root of an image's filesystem.
     fn files(&self, draft: &Draft) -> Result<Node, StepError> {
         let (mut layers, _) = self.store.unpacked(&draft.seal(self.store)?.manifest)?;
         layers.extend(layers.is_empty().then(|| self.empty.0.clone()));
         Ok(Node::root(&layers, Ignore::default())?)
     }
 
-    /// The files that `--from` names; without it, the context.
+    /// The files that `--from` refers to, or the build context without it.
     fn files_from(&self, from: Option<&str>) -> Result<Node, StepError> {
         from.map_or(Ok(self.context.clone()), |from| self.files(&self.draft(&self.recipe.named(from))?))
     }
 
-    /// What a step makes of the layers so far and of `inputs`, which is all else that it depends on.
+    /// Runs a step or takes its result from the cache. The key covers the layers so far and `inputs`, which
+    /// must include everything else that the step depends on.
     fn cached(
         &self,
         draft: &Draft,
@@ -231,7 +232,7 @@ fn flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<String>,
     step.flag(name).last().map(|value| scope.word(value)).transpose()
 }
 
-/// What is in a directory of ours.
+/// An entry in one of the build's staging directories.
 fn node_in(directory: &StagedTree, name: &str) -> io::Result<Node> {
     let root = Node::root(std::slice::from_ref(&directory.0), Ignore::default())?;
     Ok(root.resolve(Path::new(name))?.1.ok_or(io::ErrorKind::NotFound)?)

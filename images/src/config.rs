@@ -1,6 +1,5 @@
-//! The part of an image's configuration that says how to run it.
-//!
-//! Labels, history and everything else an image claims are not even parsed.
+//! The part of an image's configuration that says how to run it. Labels, history and other metadata are not
+//! parsed.
 
 use std::collections::BTreeMap;
 

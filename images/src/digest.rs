@@ -1,6 +1,5 @@
-//! SHA-256 digests, by which blobs are known.
-//!
-//! Must not accept a second way to write one: they become names of files.
+//! SHA-256 digests, which identify blobs. Only the canonical form is accepted, because digests are used as
+//! file names.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a digest; write sha256: and 64 lower-case hexadecimal digits")]
+#[error("invalid digest {0:?}: expected sha256: followed by 64 lowercase hexadecimal digits")]
 pub struct InvalidDigest(String);
 
 /// A SHA-256 content digest.

@@ -1,7 +1,5 @@
-//! What a registry is, by OCI's distribution specification, without a network: requests, their errors, what there is, uploads.
-//!
-//! Decides what a request asks for, what a manifest that is pushed needs, and which bytes count as a blob. It must not decide who
-//! may do what, nor where blobs lie in a cluster.
+//! The server side of the OCI distribution specification, without networking: requests, errors, the catalog
+//! and uploads. The agent handles authorization and replicates blobs.
 
 mod document;
 mod fault;

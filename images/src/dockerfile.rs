@@ -1,7 +1,6 @@
-//! A Dockerfile's text as instructions: directives, comments, continued lines, flags and heredocs.
-//!
-//! Decides where an instruction begins and ends. Must not expand variables: their values depend on the build. Why no crate does this:
-//! docs/decisions/0013.
+//! Parses a Dockerfile into instructions: directives, comments, line continuations, flags and heredocs.
+//! Variables are expanded later, during the build. docs/decisions/0013 explains why no existing crate is
+//! used.
 
 pub(crate) mod ignore;
 #[cfg(test)]
@@ -91,7 +90,9 @@ fn escape(text: &str) -> Result<char, LineError> {
         match (name.trim().to_lowercase().as_str(), value.trim()) {
             ("escape", "`") => return Ok('`'),
             ("escape", "\\") | ("syntax" | "check", _) => {}
-            ("escape", _) => return Err(LineError { line, why: "the escape character is \\ or `".into() }),
+            ("escape", _) => {
+                return Err(LineError { line, why: "the escape character must be \\ or `".into() });
+            }
             _ => break,
         }
     }
@@ -108,20 +109,23 @@ impl Instruction {
         let (word, mut rest) = words::first(text, escape);
         let found = KEYWORDS.into_iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
         let (keyword, known) = found.ok_or_else(|| {
-            format!("unknown instruction {word:.40}: if it continues the line above, end that with {escape}")
+            format!("unknown instruction {word:.40}: if it continues the previous line, end that line with {escape}")
         })?;
         let mut flags = Vec::new();
         while !known.is_empty() && rest.starts_with("--") {
             let (flag, after) = words::first(&rest[2..], escape);
             let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
             if !known.contains(&name) {
-                return Err(format!("{keyword} has no flag --{name} here, only --{}", known.join(", --")));
+                return Err(format!(
+                    "{keyword} does not support --{name}; supported flags: --{}",
+                    known.join(", --")
+                ));
             }
             flags.push((name.into(), value.into()));
             rest = after;
         }
         if rest.is_empty() {
-            return Err(format!("{keyword} needs something after it"));
+            return Err(format!("{keyword} requires at least one argument"));
         }
         let has_heredocs = matches!(keyword, "RUN" | "COPY" | "ADD" | "ONBUILD");
         let openers = words::split(rest, escape).into_iter().filter(|_| has_heredocs).filter_map(opener);
@@ -163,6 +167,6 @@ impl Heredoc {
             }
             body.extend([line, "\n"]);
         }
-        Err(format!("the heredoc does not end: {name} must stand alone in a line"))
+        Err(format!("unterminated heredoc: {name} must be on a line of its own"))
     }
 }

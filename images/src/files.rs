@@ -1,7 +1,5 @@
-//! Small-file habits, shared with the runtime: atomic replacement, bounded reading, JSON records.
-//!
-//! Decides how a record becomes visible (whole or not at all). Must not follow a symlink where a
-//! container could have put one: paths handled here lie in directories only we write.
+//! Helpers for small files, shared with the runtime: atomic replacement, size-limited reads and JSON records.
+//! Use them only in directories that skein alone writes to, where no container can plant a symlink.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -45,7 +43,10 @@ pub fn read_bounded(reader: impl Read, max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > max {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("longer than {max} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the file is larger than {max} bytes"),
+        ));
     }
     Ok(bytes)
 }

@@ -1,7 +1,4 @@
-//! Doors for the fuzzer to this crate's decoders.
-//!
-//! Decides what their decoders owe. An archive is judged by a store on a small directory of its own, a layer is unpacked into
-//! one.
+//! Fuzz targets for this crate's decoders. Archives and layers are unpacked into temporary directories.
 
 use serde_json::json;
 
@@ -88,10 +85,10 @@ pub(crate) fn check_manifest(bytes: &[u8]) -> Result<bool, String> {
     let written = serde_json::to_vec(&manifest).map_err(|error| error.to_string())?;
     match Manifest::parse(&digest(), &written) {
         Ok(_) if pushed.is_ok_and(|blobs| blobs > manifest.layers.len() + 1) => {
-            Err("more blobs than it names".into())
+            Err("more blobs than the manifest references".into())
         }
         Ok(again) if again == manifest => Ok(true),
-        other => Err(format!("a manifest is another one after writing and reading: {other:?}")),
+        other => Err(format!("a manifest changed in a write/read round trip: {other:?}")),
     }
 }
 

@@ -1,7 +1,5 @@
-//! Opening paths inside a directory that an image or a container has filled.
-//!
-//! Decides that nothing an image contains (symlinks, `..`) can lead outside. Every path of a root file
-//! system is opened through here.
+//! Opens paths inside a directory that an image or a container controls, so that symlinks and `..` cannot
+//! escape it. Every path in a root filesystem must be opened through this module.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -13,28 +11,29 @@ use nix::sys::stat::{Mode, mkdirat};
 
 use crate::files;
 
-/// Opens with symlinks resolved as if `root` were `/`.
+/// Opens a path, resolving symlinks as if `root` were `/`.
 pub fn open_in_root(root: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let resolve = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS;
     let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve);
     loop {
         match openat2(root.as_fd(), relative(path), how) {
-            // A rename somewhere on the way; the kernel asks to try again.
+            // A concurrent rename affected the path, and the kernel asks for a retry.
             Err(Errno::EAGAIN) => {}
             done => return Ok(done?),
         }
     }
 }
 
-/// Opens a path that has no symlinks but perhaps itself; one on the way is an error (ELOOP).
+/// Opens a path without following symlinks. The last component may be one; an earlier one is an error
+/// (ELOOP).
 pub(crate) fn open_real(root: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     Ok(openat2(root.as_fd(), relative(path), OpenHow::new().flags(flags).resolve(resolve))?)
 }
 
-/// A small file's bytes; `None` when it is absent. Only regular files are read, so that a device or a
-/// pipe under this name cannot hold us up.
+/// Reads a small file, or returns `None` if it does not exist. Only regular files are read, so a device or
+/// FIFO cannot block the caller.
 pub fn read_in_root(root: impl AsFd, path: &Path, max: u64) -> io::Result<Option<Vec<u8>>> {
     let file = match open_in_root(root, path, OFlag::O_RDONLY | OFlag::O_NONBLOCK) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -46,7 +45,7 @@ pub fn read_in_root(root: impl AsFd, path: &Path, max: u64) -> io::Result<Option
     files::read_bounded(file, max).map(Some)
 }
 
-/// Opens `path` below `root`, making the directories that lack. Symlinks stay inside the root.
+/// Opens `path` under `root`, creating missing directories. Symlinks are resolved inside the root.
 pub fn make_dirs_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
     match open_in_root(root.as_fd(), path, flags) {
@@ -64,8 +63,8 @@ pub fn make_dirs_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     open_in_root(root, path, flags)
 }
 
-/// Makes sure that `name` directly below `root` is a real directory, not a symlink: the runtime will
-/// write and mount there by path (SECURITY section 5, CVE-2026-41579).
+/// Ensures that `name`, directly under `root`, is a directory and not a symlink, because the runtime writes
+/// and mounts there by path (CVE-2026-41579).
 pub fn real_directory(root: impl AsFd, name: &str) -> io::Result<()> {
     match mkdirat(root.as_fd(), name, Mode::from_bits_truncate(0o755)) {
         Ok(()) => return Ok(()),

@@ -1,10 +1,9 @@
-//! Unpacking one layer's tar into a directory, as an overlayfs lower directory.
+//! Unpacks a layer's tar archive into an overlayfs lower directory.
 //!
-//! Decides how entries become files: whiteouts become overlay's, device nodes are left out (a root file
-//! system is mounted nodev and /dev comes from the runtime), directories get their modes last. Must not
-//! write outside the directory whatever the entries say: parents are resolved in the root, last
-//! components never followed. A file system that fills or an entry that lies ends the layer. Must not take into memory what
-//! an entry's long name or attributes claim to be: they are bounded.
+//! Whiteouts are converted to the overlayfs form, directory modes are applied last, and device nodes are
+//! skipped (the root is mounted nodev, and the runtime provides /dev). No entry can write outside the
+//! directory: parents are resolved inside it, and the last component is never followed. Long names and
+//! attributes have a size limit. A malformed entry or a full disk fails the layer.
 
 mod below;
 pub(crate) mod changes;
@@ -42,16 +41,16 @@ pub(crate) const BEFORE_DATA_MAX: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LayerError {
-    #[error("the layer is damaged or cut off: {0}")]
+    #[error("the layer is corrupted or truncated: {0}")]
     Damaged(#[source] io::Error),
-    #[error("entry {path:?} of the layer {what}")]
+    #[error("layer entry {path:?} {what}")]
     Refused { path: PathBuf, what: &'static str },
-    #[error("entry {path:?} of the layer cannot be written: {source}")]
+    #[error("cannot write layer entry {path:?}: {source}")]
     Write { path: PathBuf, source: io::Error },
     #[error("the layer is larger than {BYTES_MAX} bytes or has more than {ENTRIES_MAX} entries")]
     TooLarge,
     #[error(
-        "entry {entry} of the layer (the one after {after:?}) has a name or attributes of more than {BEFORE_DATA_MAX} bytes"
+        "layer entry {entry} (after {after:?}) has a name or attributes larger than {BEFORE_DATA_MAX} bytes"
     )]
     LongName { entry: u64, after: PathBuf },
 }
@@ -77,7 +76,7 @@ impl<R: Read> Read for Bounded<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let most = self.left.get().map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
         if most == 0 && !buffer.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "more than may be read"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "read limit exceeded"));
         }
         let most = most.min(buffer.len());
         let read = self.inner.read(&mut buffer[..most])?;
@@ -172,7 +171,7 @@ impl Unpack<'_> {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 self.left -= match sparse::size(records) {
                     None => make::file(parent, name, &meta, entry, self.left),
-                    Some(None) => return Err(refused("is a sparse file in a form that is not supported")),
+                    Some(None) => return Err(refused("is a sparse file in an unsupported format")),
                     Some(Some(size)) => sparse::Expanded::new(entry, size)
                         .and_then(|mut whole| make::file(parent, name, &meta, &mut whole, self.left)),
                 }
@@ -192,14 +191,14 @@ impl Unpack<'_> {
                 let target = normalise(Path::new(&target))?;
                 self.hard_link(parent, name, &target).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => {
-                        refused("is a link to a file that neither the layer has nor one below it")
+                        refused("is a link to a file that is not in this layer or a lower one")
                     }
                     _ => at(error),
                 })?;
             }
             EntryType::Fifo => make::fifo(parent, name, &meta).map_err(at)?,
             EntryType::Char | EntryType::Block => return Ok(()),
-            _ => return Err(refused("is of an unknown type")),
+            _ => return Err(refused("has an unknown type")),
         }
         self.tree.made(place.path.join(name), directory);
         Ok(())
@@ -208,7 +207,7 @@ impl Unpack<'_> {
     /// The layer's "." may set the root's mode and owner, and be nothing but a directory.
     fn root_entry(&mut self, kind: EntryType, meta: Meta) -> Result<(), LayerError> {
         if kind != EntryType::Directory {
-            let what = "replaces the root and is no directory";
+            let what = "replaces the root but is not a directory";
             return Err(LayerError::Refused { path: PathBuf::from("/"), what });
         }
         self.tree.made(PathBuf::new(), Some(meta));
@@ -227,7 +226,7 @@ impl Unpack<'_> {
             return self.tree.empty(parent);
         }
         if matches!(hidden, b"" | b"." | b"..") || hidden.starts_with(b".wh.") {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "not a whiteout that means anything"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "is an invalid whiteout"));
         }
         self.tree.hide(parent, OsStr::from_bytes(hidden))
     }
@@ -242,7 +241,7 @@ fn is_of_aufs(name: &OsStr) -> bool {
 fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
     let refused = |what| LayerError::Refused { path: path.to_owned(), what };
     if path.as_os_str().len() > PATH_MAX || path.as_os_str().as_bytes().contains(&0) {
-        return Err(refused("has a name that no file can have"));
+        return Err(refused("has an invalid file name"));
     }
     let mut inside = PathBuf::new();
     for (depth, component) in path.components().enumerate() {
@@ -250,7 +249,7 @@ fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
             _ if depth > DEPTH_MAX => return Err(refused("is nested too deeply")),
             Component::Normal(name) => inside.push(name),
             Component::CurDir | Component::RootDir => {}
-            Component::ParentDir | Component::Prefix(_) => return Err(refused("leads out of the layer")),
+            Component::ParentDir | Component::Prefix(_) => return Err(refused("points outside the layer")),
         }
     }
     Ok(inside)

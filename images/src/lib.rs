@@ -1,7 +1,7 @@
-//! What an image is, where its bytes lie, and how one is built.
+//! OCI images: local storage, registries and builds.
 //!
-//! Must not give meaning to anything an image says about itself (labels, annotations, history): only digests, sizes, the process
-//! configuration and the layers are read. Knows nothing of containers.
+//! Only digests, sizes, layers and the process configuration are interpreted. Labels, annotations and history
+//! must never affect behaviour.
 
 pub mod build;
 mod config;

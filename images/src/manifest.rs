@@ -1,6 +1,5 @@
-//! OCI (and Docker schema 2) manifests and indexes: parsing, limits, choosing a platform.
-//!
-//! Decides which documents are acceptable. Reads no files.
+//! Parses and validates OCI and Docker schema 2 manifests and indexes, and selects the manifest for a
+//! platform.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,9 +19,9 @@ pub(crate) const DOCKER_INDEX: &str = "application/vnd.docker.distribution.manif
 
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    #[error("{digest} cannot be read from the image store: {source}; load the image again")]
+    #[error("cannot read {digest} from the image store: {source}; load the image again")]
     Unreadable { digest: Digest, source: io::Error },
-    #[error("{0} was damaged on this machine's disk and is put aside; load the image again")]
+    #[error("{0} was corrupted on this node's disk and has been quarantined; load the image again")]
     Damaged(Digest),
     #[error("{digest} is not a valid document: {source}")]
     Malformed { digest: Digest, source: serde_json::Error },
@@ -30,9 +29,9 @@ pub enum ManifestError {
     NotAManifest { digest: Digest, media_type: String },
     #[error("{digest} has {count} layers; at most {LAYERS_MAX} are supported")]
     TooManyLayers { digest: Digest, count: usize },
-    #[error("layer {layer} of {digest} is of the kind {media_type:?}, which is not supported")]
+    #[error("layer {layer} of {digest} has unsupported media type {media_type:?}")]
     UnsupportedLayer { digest: Digest, layer: Digest, media_type: String },
-    #[error("{digest} has {layers} layers but its configuration names {diff_ids}")]
+    #[error("{digest} has {layers} layers but its configuration lists {diff_ids}")]
     LayerCount { digest: Digest, layers: usize, diff_ids: usize },
 }
 

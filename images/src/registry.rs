@@ -1,7 +1,5 @@
-//! A client of registries (the distribution specification of OCI, which Docker's follow as well).
-//!
-//! Decides which of an image's manifests is this machine's, and whom to ask. It stores nothing: the bytes of blobs are handed on as
-//! they come, and must be verified where they are kept.
+//! A client for OCI and Docker registries. It selects the server and the manifest for this node's platform.
+//! Blobs are streamed to the caller, which must verify them.
 
 mod challenge;
 mod http;
@@ -47,51 +45,50 @@ const AGAIN_MS: u64 = if cfg!(test) { 1 } else { 200 };
 /// A registry did not give what was asked for.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    #[error("registry {registry} has no {what}: look for a slip in the image's name or tag")]
+    #[error("registry {registry} has no {what}: check the image name and tag")]
     NotFound { registry: String, what: String },
     #[error(
-        "registry {registry} gives {path} only to users that it knows (unauthorized), or has no such image: 'skein login {registry}' is for 'skein pull', and pods need more: name a pull secret in the pod's imagePullSecrets ('skein create secret docker-registry' makes one)"
+        "registry {registry} requires authentication for {path} (unauthorized), or the image does not exist: for 'skein pull', \
+         run 'skein login {registry}'; for a pod, add a pull secret to its imagePullSecrets (create one with 'skein create \
+         secret docker-registry')"
     )]
     Anonymous { registry: String, path: String },
     #[error(
-        "registry {registry} refuses {path} to the users of 'skein login' or the pod's imagePullSecrets (unauthorized), or has no such image"
+        "registry {registry} denied access to {path} with the credentials from 'skein login' or the pod's imagePullSecrets \
+         (unauthorized), or the image does not exist"
     )]
     Unauthorized { registry: String, path: String },
     #[error(
-        "registry {registry} takes {path} only from users that it knows (unauthorized): 'skein login {registry}' first"
+        "registry {registry} requires authentication to push {path} (unauthorized): run 'skein login {registry}' first"
     )]
     NoPusher { registry: String, path: String },
     #[error(
-        "registry {registry} does not let the user of 'skein login' push {path} (denied): is the image's name right?"
+        "registry {registry} does not allow the logged-in user to push {path} (denied): check the image name"
     )]
     NotYours { registry: String, path: String },
-    #[error("registry {registry} refuses this user name and password (unauthorized)")]
+    #[error("registry {registry} rejected the username and password (unauthorized)")]
     NoSuchUser { registry: String },
-    #[error(
-        "by its hosts.toml nothing is pushed to registry {registry}: no server there has the capability \"push\""
-    )]
+    #[error("cannot push to registry {registry}: no server in its hosts.toml has the capability \"push\"")]
     NothingPushed { registry: String },
-    #[error("the registry's name {host} does not resolve: {why}")]
+    #[error("cannot resolve registry host {host}: {why}")]
     Unresolved { host: String, why: String },
-    #[error("registry {at} cannot be reached: {why}")]
+    #[error("registry {at} is unreachable: {why}")]
     Unreachable { at: String, why: String },
-    #[error("registry {at} answers {status}: {said}{}", pause::told(.pause))]
+    #[error("registry {at} returned {status}: {said}{}", pause::told(.pause))]
     Refused { at: String, status: StatusCode, said: String, pause: Option<Duration> },
-    #[error("registry {at} cannot be understood: {why}")]
+    #[error("invalid response from registry {at}: {why}")]
     Nonsense { at: String, why: String },
-    #[error("registry {registry} has {path} not for this machine's platform (linux/{platform})")]
+    #[error("registry {registry} has no {path} for this node's platform (linux/{platform})")]
     WrongPlatform { registry: String, path: String, platform: &'static str },
-    #[error(
-        "{variable} in the agent's environment is no address of a proxy that can be asked: write http://HOST:PORT"
-    )]
+    #[error("{variable} in the agent's environment is not a supported proxy URL: use http://HOST:PORT")]
     Proxy { variable: &'static str },
-    #[error("a registry's certificates: {why}")]
+    #[error("cannot load the registry certificates: {why}")]
     Authority { why: String },
     #[error(transparent)]
     Places(#[from] PlacesError),
-    #[error("registry {registry} gives a manifest that is of no use: {source}")]
+    #[error("registry {registry} returned an unusable manifest: {source}")]
     Manifest { registry: String, source: ManifestError },
-    #[error("{last}; its mirror was asked before: {mirror}")]
+    #[error("{last}; its mirror was tried first: {mirror}")]
     Mirrored { mirror: Box<RegistryError>, last: Box<RegistryError> },
 }
 
@@ -226,7 +223,7 @@ impl Registry {
     pub async fn find(&self) -> Result<Found, RegistryError> {
         let mut document = self.document(&self.wanted).await?;
         if self.digest.as_ref().is_some_and(|digest| *digest != document.digest.to_string()) {
-            return Err(self.nonsense("it gives another manifest than the digest's"));
+            return Err(self.nonsense("the manifest does not match the requested digest"));
         }
         let mut index = None;
         let unusable = |source| RegistryError::Manifest { registry: self.name.clone(), source };
@@ -244,10 +241,10 @@ impl Registry {
             index = index.or(Some(document.digest));
             document = self.document(&next.digest.to_string()).await?;
             if document.digest != next.digest {
-                return Err(self.nonsense("it gives another manifest than its index names"));
+                return Err(self.nonsense("the manifest does not match the digest in the index"));
             }
         }
-        Err(self.nonsense("its indexes are nested too deeply"))
+        Err(self.nonsense("the indexes are nested too deeply"))
     }
 
     /// Hands on a blob's bytes; where the line breaks, it goes on from there. Ends early when nobody takes them.
@@ -271,7 +268,7 @@ impl Registry {
                     tokio::time::sleep(Duration::from_millis(AGAIN_MS << breaks)).await;
                 }
                 Some(error) => return Err(error),
-                None if breaks >= BREAKS => return Err(self.nonsense("a blob ends too early")),
+                None if breaks >= BREAKS => return Err(self.nonsense("a blob is truncated")),
                 None => {}
             }
         }
@@ -296,9 +293,9 @@ impl Registry {
             let bytes = bytes.split_off(usize::try_from(skipped).unwrap_or(usize::MAX));
             *got += bytes.len() as u64;
             if *got > size {
-                return Err(
-                    self.nonsense(&format!("{digest} is longer than the {size} bytes of its manifest"))
-                );
+                return Err(self.nonsense(&format!(
+                    "{digest} is larger than the {size} bytes declared in the manifest"
+                )));
             }
             so_far.store(*got, Ordering::Relaxed);
             if !bytes.is_empty() && to.send(bytes).await.is_err() {
@@ -356,7 +353,7 @@ impl Registry {
                 },
             }
         }
-        Err(last.unwrap_or_else(|| self.nonsense("its hosts.toml names nobody to pull from")))
+        Err(last.unwrap_or_else(|| self.nonsense("its hosts.toml lists no server to pull from")))
     }
 
     async fn ask_one(
@@ -486,7 +483,7 @@ fn told(body: &[u8]) -> String {
     let message = errors.pointer("/errors/0/message").and_then(|message| message.as_str());
     let text = message.map_or_else(|| String::from_utf8_lossy(body).into_owned(), String::from);
     let text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(200).collect();
-    if text.trim().is_empty() { "it does not say why".into() } else { text.trim().into() }
+    if text.trim().is_empty() { "no reason given".into() } else { text.trim().into() }
 }
 
 /// Scheme, host and port of an address.

@@ -1,7 +1,7 @@
-//! The content-addressed store: blobs by digest, layers unpacked once.
+//! The content-addressed image store: blobs by digest, and layers that are unpacked once.
 //!
-//! Decides what a complete image is and when bytes count as present: a blob is visible only under its own digest, whole, verified and
-//! synced. All calls block; async callers use a blocking thread.
+//! A blob becomes visible only when it is complete, verified and synced. All calls block, so async callers
+//! must use a blocking thread.
 
 pub(crate) mod archive;
 mod blob;
@@ -36,11 +36,11 @@ pub struct StoreError {
     source: io::Error,
 }
 
-/// What garbage collection took away.
+/// What garbage collection removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Collected {
     pub blobs: Vec<Digest>,
-    /// Names of their directories.
+    /// The names of the layers' directories.
     pub layers: Vec<String>,
     pub bytes: u64,
 }
@@ -51,13 +51,14 @@ pub struct ImageStore {
     layers: PathBuf,
     staging: PathBuf,
     next: AtomicU64,
-    /// Who asks for a layer that is being unpacked waits, and finds it there. Others do not wait for it.
+    /// One lock per layer, so that concurrent requests for a layer unpack it once and do not block other
+    /// layers.
     unpacking: Mutex<BTreeMap<Digest, Arc<Mutex<()>>>>,
 }
 
 impl ImageStore {
-    /// Opens the store below `data` and throws away what an earlier process left half done. One process
-    /// at a time: the runtime's lock sees to that.
+    /// Opens the store under `data` and deletes unfinished work of an earlier process. The runtime's lock
+    /// ensures that only one process uses it.
     pub fn open(data: &Path) -> Result<Self, StoreError> {
         let store = Self {
             blobs: data.join("blobs/sha256"),
@@ -77,10 +78,10 @@ impl ImageStore {
         self.size(digest).is_some()
     }
 
-    /// Whether it is there; if so, it is as young as one that just came, for [`Self::collect_garbage`].
+    /// Returns whether the blob exists, and resets its age for [`Self::collect_garbage`].
     pub fn renew(&self, digest: &Digest) -> bool {
         let path = self.blob(digest);
-        // Any change of its attributes sets the time of that.
+        // Setting any attribute updates the file's ctime.
         fs::metadata(&path).and_then(|file| fs::set_permissions(&path, file.permissions())).is_ok()
     }
 
@@ -88,32 +89,32 @@ impl ImageStore {
         fs::metadata(self.blob(digest)).ok().map(|metadata| metadata.len())
     }
 
-    /// The blob's bytes, for reading.
+    /// Opens a blob for reading.
     pub fn read(&self, digest: &Digest) -> Result<File, StoreError> {
         let path = self.blob(digest);
         File::open(&path).map_err(at("open blob", &path))
     }
 
-    /// Every blob and its size.
+    /// Lists all blobs with their sizes.
     pub fn list(&self) -> Result<Vec<(Digest, u64)>, StoreError> {
         let names = files::names(&self.blobs).map_err(at("list", &self.blobs))?;
         let digests = names.iter().filter_map(|name| Digest::from_hex(name).ok());
         Ok(digests.filter_map(|digest| Some((digest, self.size(&digest)?))).collect())
     }
 
-    /// Removes one blob; absence is success. Containers already started do not need it.
+    /// Removes a blob, if it exists. Running containers are not affected.
     pub fn remove(&self, digest: &Digest) -> Result<(), StoreError> {
         let path = self.blob(digest);
         files::remove_file(&path).map_err(at("remove", &path))
     }
 
-    /// The manifest's own digest, its configuration's and its layers': all an image needs.
+    /// The digests of all blobs that an image needs: its manifest, configuration and layers.
     pub fn references(&self, manifest: &Digest) -> Result<Vec<Digest>, ManifestError> {
         let document = self.manifest(manifest)?;
         Ok(std::iter::once(*manifest).chain(document.blobs().map(|blob| blob.digest)).collect())
     }
 
-    /// The blobs that the image still lacks here.
+    /// The image's blobs that are not in this store.
     pub fn missing(&self, manifest: &Digest) -> Result<Vec<Digest>, ManifestError> {
         Ok(self.references(manifest)?.into_iter().filter(|digest| !self.has(digest)).collect())
     }
@@ -122,7 +123,7 @@ impl ImageStore {
         Manifest::parse(digest, &self.document(digest)?)
     }
 
-    /// The manifest as it is written, and what it means.
+    /// The manifest, both raw and parsed.
     pub fn with_manifest(&self, digest: &Digest) -> Result<(Vec<u8>, Manifest), ManifestError> {
         let document = self.document(digest)?;
         let manifest = Manifest::parse(digest, &document)?;
@@ -145,8 +146,8 @@ impl ImageStore {
         bytes.map_err(|source| ManifestError::Unreadable { digest: *digest, source })
     }
 
-    /// Removes blobs and layers that no live manifest needs. What is younger than `min_age` stays: it may
-    /// belong to a load or a fetch whose manifest is not live yet. `now` is in seconds since 1970.
+    /// Removes the blobs and layers that no live manifest needs. Anything younger than `min_age` is kept,
+    /// because it may belong to a load or pull in progress. `now` is Unix time in seconds.
     pub fn collect_garbage(
         &self,
         live: &BTreeSet<Digest>,
@@ -179,7 +180,7 @@ impl ImageStore {
         Ok(collected)
     }
 
-    /// A manifest that cannot be read protects itself only; the caller will notice when it is used.
+    /// An unreadable manifest protects only itself. The error is reported when the image is used.
     fn needed(&self, live: &BTreeSet<Digest>) -> (BTreeSet<Digest>, BTreeSet<String>) {
         let (mut blobs, mut layers) = (live.clone(), BTreeSet::new());
         for digest in live {
@@ -192,7 +193,7 @@ impl ImageStore {
         (blobs, layers)
     }
 
-    /// By rename first, so that a crash in the middle leaves no half layer under its name.
+    /// Renames the layer before deleting it, so that a crash cannot leave a partial layer under its name.
     fn remove_layer(&self, layer: &Path) -> Result<(), StoreError> {
         let staging = self.stage();
         fs::rename(layer, &staging).map_err(at("remove layer", layer))?;
@@ -203,7 +204,7 @@ impl ImageStore {
         self.blobs.join(digest.hex())
     }
 
-    /// A fresh name in the staging directory.
+    /// A new, unique path in the staging directory.
     fn stage(&self) -> PathBuf {
         self.staging.join(self.next.fetch_add(1, Ordering::Relaxed).to_string())
     }

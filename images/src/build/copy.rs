@@ -1,6 +1,5 @@
-//! COPY, ADD and WORKDIR: layers that are made without a container.
-//!
-//! Decides where each file goes, and whose it is. Links of the image are followed to a directory, within the image.
+//! COPY, ADD and WORKDIR, whose layers are built without a container. Symlinks in the destination are
+//! resolved within the image.
 
 mod rights;
 
@@ -40,7 +39,7 @@ impl Build<'_> {
     pub(super) fn copy(&self, draft: &Draft, step: &Instruction, scope: &Scope) -> Result<Made, StepError> {
         let words = scope.list(&step.rest)?;
         let Some((to, sources @ [_, ..])) = words.split_last() else {
-            return Err(format!("write {} SOURCE… DESTINATION", step.keyword).into());
+            return Err(format!("expected {} SOURCE… DESTINATION", step.keyword).into());
         };
         let scratch = self.store.scratch()?;
         let items = self.items(step, scope, sources, &scratch)?;
@@ -71,7 +70,11 @@ impl Build<'_> {
                 } else if items.len() == 1 {
                     placing.place(&item.tree, &to, item.keeps_owners)?;
                 } else {
-                    return Err(format!("several files go into a directory: write {}/", to.display()).into());
+                    return Err(format!(
+                        "with multiple source files, the destination must be a directory: use {}/",
+                        to.display()
+                    )
+                    .into());
                 }
             }
             Ok(self.store.put_layer(&placing.entries)?)
@@ -138,7 +141,7 @@ impl Build<'_> {
     fn download<'u>(&self, url: &'u str, checksum: Option<String>, to: &Path) -> Result<&'u str, StepError> {
         let path = url.split(['?', '#']).next().unwrap_or(url);
         if !url.starts_with("http") || path.ends_with(".git") {
-            return Err("ADD fetches files by HTTP and HTTPS: for a repository write RUN git clone"
+            return Err("ADD supports only HTTP and HTTPS URLs: for a Git repository, use RUN git clone"
                 .to_string()
                 .into());
         }
@@ -148,7 +151,7 @@ impl Build<'_> {
             && let got = Digest::of_reader(File::open(to)?)?.to_string()
             && got != wanted
         {
-            return Err(format!("{url} has the checksum {got}, not {wanted}").into());
+            return Err(format!("checksum mismatch for {url}: got {got}, expected {wanted}").into());
         }
         Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
     }
@@ -201,9 +204,7 @@ impl Placing<'_> {
                 None => Entry::Directory { owner: self.owner.unwrap_or_default(), seconds: self.seconds },
                 Some(node) if node.stat.is_dir() => Entry::of(node),
                 Some(_) => {
-                    return Err(
-                        format!("/{} is a file in the image, and no directory", path.display()).into()
-                    );
+                    return Err(format!("/{} is a file in the image, not a directory", path.display()).into());
                 }
             };
             self.entries.insert(path.into(), entry);
@@ -248,7 +249,7 @@ impl Placing<'_> {
         let stat = &node.stat;
         if !stat.is_dir() && there.is_some_and(|there| there.stat.is_dir()) {
             return Err(format!(
-                "/{} is a directory in the image: a file cannot take its place",
+                "/{} is a directory in the image and cannot be replaced with a file",
                 real.display()
             )
             .into());
@@ -257,7 +258,7 @@ impl Placing<'_> {
         self.enter(parent)?;
         let mode = match self.chmod.filter(|_| !stat.is_symlink()) {
             Some(text) => rights::mode(text, stat.mode())
-                .ok_or(format!("--chmod={text}: write it as 755, +x or u=rwX,go=rX"))?,
+                .ok_or(format!("invalid --chmod={text}: use a mode such as 755, +x or u=rwX,go=rX"))?,
             None => stat.mode() & 0o7777,
         };
         let owner = self.owner.or(keeps_owners.then(|| (stat.uid(), stat.gid()))).unwrap_or_default();

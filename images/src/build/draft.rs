@@ -1,6 +1,5 @@
-//! An image in the making: its layers and its configuration.
-//!
-//! Decides how both are written. The same steps give the same bytes, so an image that is built again has the same id.
+//! The layers and configuration of an image being built. The output is reproducible: the same steps give the
+//! same image ID.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -95,7 +94,7 @@ impl Draft {
         line["created"] = self.created();
         match made.and_then(|made| made.layer) {
             Some(_) if self.layers.len() == LAYERS_MAX => {
-                return Err(format!("an image has {LAYERS_MAX} layers at most: join some steps"));
+                return Err(format!("an image can have at most {LAYERS_MAX} layers: combine some steps"));
             }
             Some(layer) => {
                 self.layers.push(Blob {

@@ -1,7 +1,5 @@
-//! RUN: the container that an instruction asks for.
-//!
-//! Decides its command, variables and mounts. What is bound is a copy, so nothing that it writes there lasts. Secrets are no part of a
-//! step's key.
+//! Translates a RUN instruction into a container's command, environment and mounts. Bind mounts are copies,
+//! so writes to them are discarded. Secrets are not part of the cache key.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
@@ -83,7 +81,7 @@ impl Build<'_> {
             Some("none") => false,
             Some(other) => {
                 return Err(format!(
-                    "a Dockerfile cannot ask for --network={other}: 'skein build --network={other}' can"
+                    "--network={other} is not allowed in a Dockerfile: use 'skein build --network={other}'"
                 )
                 .into());
             }
@@ -136,14 +134,18 @@ impl Build<'_> {
             "bind" => {
                 let path = options.get("source").unwrap_or("/");
                 let found = sources::find(&self.files_from(from)?, path, from)?.pop();
-                let tree =
-                    sources::tree(found.ok_or(format!("nothing is called {path}"))?.1, &Ignore::default())?;
+                let tree = sources::tree(
+                    found.ok_or(format!("mount source {path} not found"))?.1,
+                    &Ignore::default(),
+                )?;
                 mounts.inputs.push(json!(self.sum(&tree, from.is_some())?));
                 mounts.copies.push((tree, own.clone(), from.is_some()));
                 Source::Path(own)
             }
             "cache" if from.is_some() => {
-                return Err("a cache begins empty here: leave out from=".to_string().into());
+                return Err("from= is not supported for cache mounts, which start empty: remove it"
+                    .to_string()
+                    .into());
             }
             "cache" => {
                 let id = options
@@ -159,7 +161,7 @@ impl Build<'_> {
             "tmpfs" => Source::Memory {
                 size: options
                     .get("size")
-                    .map(|text| size(text).ok_or(format!("size={text}: write it as 64m")))
+                    .map(|text| size(text).ok_or(format!("invalid size={text}: use a size such as 64m")))
                     .transpose()?,
             },
             "secret" => {
@@ -167,12 +169,12 @@ impl Build<'_> {
                     .get("id")
                     .or(options.get("source"))
                     .or(options.get("target").and_then(|path| path.rsplit('/').next()));
-                let id = named.ok_or("a secret needs id=NAME".to_string())?;
+                let id = named.ok_or("a secret mount requires id=NAME".to_string())?;
                 let bytes = match self.wish.secrets.get(id) {
                     Some(bytes) => bytes.clone(),
                     None if options.is("required") => {
                         return Err(format!(
-                            "the secret {id} is needed: give it by --secret id={id},src=FILE"
+                            "the secret {id} is required: pass it with --secret id={id},src=FILE"
                         )
                         .into());
                     }
@@ -190,10 +192,7 @@ impl Build<'_> {
                 Source::Secret { bytes, mode: options.number("mode", 8, 0o400)?, owner }
             }
             _ => {
-                return Err(format!(
-                    "there is no mount of type {kind} here, only bind, cache, secret and tmpfs"
-                )
-                .into());
+                return Err(format!("unsupported mount type {kind}: use bind, cache, secret or tmpfs").into());
             }
         };
         let read_only = options.is("ro")
@@ -201,7 +200,7 @@ impl Build<'_> {
             || kind == "bind" && !options.is("rw") && options.get("ro").is_none();
         mounts.all.push(Mount {
             source,
-            target: target.ok_or("a mount needs target=PATH".to_string())?,
+            target: target.ok_or("a mount requires target=PATH".to_string())?,
             read_only,
         });
         Ok(())
@@ -240,7 +239,7 @@ impl Options {
 
     fn number(&self, name: &str, radix: u32, default: u32) -> Result<u32, String> {
         self.get(name).map_or(Ok(default), |text| {
-            u32::from_str_radix(text, radix).map_err(|_| format!("{name}={text} is no number"))
+            u32::from_str_radix(text, radix).map_err(|_| format!("invalid {name}={text}: expected a number"))
         })
     }
 }

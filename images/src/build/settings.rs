@@ -1,6 +1,4 @@
-//! The instructions that change how an image's containers run, and no file.
-//!
-//! Decides what each writes into the configuration. Pure.
+//! The instructions that change only the image's configuration, such as ENV and CMD.
 
 use jiff::SignedDuration;
 use serde_json::{Value, json};
@@ -25,8 +23,8 @@ impl Draft {
             "VOLUME" => scope.list(rest)?.iter().for_each(|path| self.insert("Volumes", path, json!({}))),
             "EXPOSE" => {
                 for word in scope.word(rest)?.split_whitespace() {
-                    let ports =
-                        ports(word).ok_or(format!("{word} is no port: write 80, 53/udp or 8000-8010"))?;
+                    let ports = ports(word)
+                        .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
                     ports.iter().for_each(|port| self.insert("ExposedPorts", port, json!({})));
                 }
             }
@@ -36,7 +34,7 @@ impl Draft {
             "STOPSIGNAL" => {
                 let signal = scope.word(rest)?;
                 parse_signal(&signal)
-                    .ok_or(format!("{signal} is no signal: SIGTERM and SIGQUIT are some"))?;
+                    .ok_or(format!("invalid signal {signal}: use a name such as SIGTERM or SIGQUIT"))?;
                 self.put("StopSignal", json!(signal));
             }
             "SHELL" => {
@@ -67,7 +65,7 @@ impl Draft {
             }
             other => {
                 return Err(format!(
-                    "{other} cannot stand here: CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER, WORKDIR and the like can"
+                    "{other} is not allowed here: use an instruction such as CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER or WORKDIR"
                 ));
             }
         }
@@ -103,7 +101,7 @@ fn health_check(step: &Instruction) -> Result<Value, String> {
         ("NONE", _) => json!(["NONE"]),
         ("CMD", Some(words)) => json!([vec!["CMD".into()], words].concat()),
         ("CMD", None) if !command.is_empty() => json!(["CMD-SHELL", command]),
-        _ => return Err("write HEALTHCHECK CMD COMMAND, or HEALTHCHECK NONE".into()),
+        _ => return Err("expected HEALTHCHECK CMD COMMAND or HEALTHCHECK NONE".into()),
     };
     let mut check = json!({"Test": test});
     for (flag, value) in &step.flags {
@@ -112,8 +110,9 @@ fn health_check(step: &Instruction) -> Result<Value, String> {
             "retries" => value.parse().ok(),
             _ => value.parse::<SignedDuration>().ok().and_then(|time| u64::try_from(time.as_nanos()).ok()),
         };
-        check[field] =
-            json!(number.ok_or(format!("--{flag}={value}: write times as 30s or 1m30s, and retries as 3"))?);
+        check[field] = json!(number.ok_or(format!(
+            "invalid --{flag}={value}: use a duration such as 30s or 1m30s, or a number for retries"
+        ))?);
     }
     Ok(check)
 }

@@ -1,6 +1,5 @@
-//! The files that a step reads: which a pattern means, and a digest of all that matters of them.
-//!
-//! Decides that names, bytes, modes and attributes matter, and times do not: a fresh checkout on another machine finds the cache.
+//! Finds the source files of a build step and hashes them for the cache key. The hash covers names, contents,
+//! modes and attributes but not timestamps, so a fresh checkout on another node hits the cache.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,8 +64,8 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
         return Ok(vec![(path, node)]);
     }
     if !text.contains(['*', '?', '[']) {
-        let place = from.unwrap_or("the build's directory, or .dockerignore leaves it out");
-        return Err(format!("{text} is not in {place}").into());
+        let place = from.unwrap_or("the build context, or .dockerignore excludes it");
+        return Err(format!("{text} was not found in {place}").into());
     }
     let mut found = vec![(PathBuf::new(), root.clone())];
     for part in &path {

@@ -1,6 +1,4 @@
-//! A Dockerfile's stages: what each begins with, and which of them the target needs.
-//!
-//! Decides their order and the images that must be there, before anything runs. Pure.
+//! Plans a multi-stage build: which stages the target needs, their order, and their base images.
 
 use std::collections::BTreeSet;
 
@@ -53,10 +51,10 @@ impl Recipe {
         let names: Vec<&str> = recipe.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
         let target = match &wish.target {
             Some(name) => {
-                let others = if names.is_empty() { "none with a name".into() } else { names.join(", ") };
-                recipe.find(name).ok_or(format!("there is no stage {name}; there are: {others}"))
+                let others = if names.is_empty() { "none".into() } else { names.join(", ") };
+                recipe.find(name).ok_or(format!("stage {name} not found; named stages: {others}"))
             }
-            None => recipe.stages.len().checked_sub(1).ok_or("there is no FROM in it".into()),
+            None => recipe.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
         };
         recipe.visit(target.map_err(|why| LineError { line: 0, why })?, wish, &mut BTreeSet::new())?;
         Ok(recipe)
@@ -71,13 +69,13 @@ impl Recipe {
                     [base, word, name] if word.eq_ignore_ascii_case("as") => {
                         (base.clone(), Some(name.clone()))
                     }
-                    _ => return Err("write FROM IMAGE, or FROM IMAGE AS NAME".into()),
+                    _ => return Err("expected FROM IMAGE or FROM IMAGE AS NAME".into()),
                 };
                 if let Some(name) = name.as_ref().filter(|name| self.find(name).is_some()) {
-                    return Err(format!("there is a stage {name} already"));
+                    return Err(format!("duplicate stage name {name}"));
                 }
                 if self.stages.len() == STAGES_MAX {
-                    return Err(format!("a Dockerfile has {STAGES_MAX} stages at most"));
+                    return Err(format!("a Dockerfile can have at most {STAGES_MAX} stages"));
                 }
                 self.stages.push(Stage {
                     name,
@@ -88,7 +86,7 @@ impl Recipe {
             }
             (_, Some(stage)) => stage.steps.push(step.clone()),
             ("ARG", None) => self.globals.extend(declare(step, &scope, &wish.args, &scope.variables)?),
-            (_, None) => return Err("only ARG may stand before the first FROM".into()),
+            (_, None) => return Err("only ARG is allowed before the first FROM".into()),
         }
         Ok(())
     }
@@ -123,7 +121,7 @@ impl Recipe {
             match base {
                 Base::Stage(other) if self.order.contains(&other) => {}
                 Base::Stage(other) if begun.contains(&other) => {
-                    return Err(LineError { line, why: "this makes a stage need itself".into() });
+                    return Err(LineError { line, why: "circular dependency between stages".into() });
                 }
                 Base::Stage(other) => self.visit(other, wish, begun)?,
                 Base::Image(name) if self.images.iter().all(|(known, _)| *known != name) => {
@@ -141,7 +139,9 @@ impl Recipe {
         let own = format!("linux/{}", go_architecture());
         let asked = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.wrong(why))?;
         if let Some(other) = asked.filter(|asked| !own.contains(asked) && !asked.starts_with(&own)) {
-            return Err(stage.from.wrong(format!("only {own} is built here, not {other}")));
+            return Err(stage
+                .from
+                .wrong(format!("cannot build for platform {other}: this node builds only {own}")));
         }
         let mut needs = vec![(stage.from.line, stage.base.clone())];
         for step in &stage.steps {

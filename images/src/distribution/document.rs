@@ -1,7 +1,5 @@
-//! Manifests as they are pushed: images, indexes, and whatever else people keep in registries.
-//!
-//! Decides which documents a registry takes and what they need. Whether an image could run is not asked here: a chart or a
-//! signature is none.
+//! Validates pushed manifests and indexes, and lists the blobs that they reference. Artifacts that are not
+//! runnable images, such as charts and signatures, are accepted.
 
 use std::collections::BTreeMap;
 
@@ -39,14 +37,14 @@ impl Document {
     pub fn parse(bytes: &[u8], said: &str) -> Result<Document, Fault> {
         let refused = |why: &str| Fault::Manifest(why.into());
         let mut document: Document = serde_json::from_slice(bytes)
-            .map_err(|error| Fault::Manifest(format!("it is no valid document: {error}")))?;
+            .map_err(|error| Fault::Manifest(format!("invalid JSON document: {error}")))?;
         if document.schema_version != 2 {
-            return Err(refused("its schemaVersion is not 2; older ones are not supported"));
+            return Err(refused("schemaVersion must be 2; older versions are not supported"));
         }
         let own = std::mem::take(&mut document.media_type);
         let known = |text: &str| [OCI_MANIFEST, DOCKER_MANIFEST, OCI_INDEX, DOCKER_INDEX].contains(&text);
         if !own.is_empty() && known(said) && own != said {
-            return Err(refused("its mediaType is not the Content-Type that it came with"));
+            return Err(refused("mediaType does not match the request's Content-Type"));
         }
         let guess = if document.manifests.is_some() { OCI_INDEX } else { OCI_MANIFEST };
         document.media_type = match () {
@@ -58,9 +56,11 @@ impl Document {
         match (is_index, &document.manifests, &document.config, &document.layers) {
             (true, Some(_), None, None) | (false, None, Some(_), Some(_)) => Ok(document),
             _ if !known(&document.media_type) => {
-                Err(refused("its mediaType is neither a manifest's nor an index's"))
+                Err(refused("mediaType is neither a manifest nor an index type"))
             }
-            _ => Err(refused("a manifest has config and layers, an index has manifests, none has both")),
+            _ => Err(refused(
+                "expected either config and layers (a manifest) or manifests (an index), but not both",
+            )),
         }
     }
 

@@ -1,6 +1,4 @@
-//! The errors of the distribution specification.
-//!
-//! Decides code and status of each.
+//! The errors of the distribution specification, with their codes and HTTP statuses.
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -10,35 +8,35 @@ use crate::{Digest, InvalidDigest};
 /// A request is not done.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    #[error("log in first: 'skein user add NAME' makes a user")]
+    #[error("authentication required: log in first; 'skein user add NAME' creates a user")]
     Unauthorized,
     #[error("{0}")]
     Denied(String),
-    #[error("{0:?} cannot be a repository: {1}")]
+    #[error("invalid repository name {0:?}: {1}")]
     Name(String, String),
-    #[error("the registry has no repository {0}")]
+    #[error("repository {0} not found")]
     NoRepository(String),
-    #[error("{repository} has no {reference}")]
+    #[error("{reference} not found in repository {repository}")]
     NoManifest { repository: String, reference: String },
-    #[error("the manifest cannot be taken: {0}")]
+    #[error("invalid manifest: {0}")]
     Manifest(String),
-    #[error("the manifest names {0}, which {1} has not: push it first")]
+    #[error("the manifest references {0}, which is not in repository {1}: push it first")]
     ManifestBlob(Digest, String),
-    #[error("the manifest is longer than {0} bytes")]
+    #[error("the manifest is larger than {0} bytes")]
     TooLong(u64),
-    #[error("{1} has no blob {0}")]
+    #[error("blob {0} not found in repository {1}")]
     NoBlob(Digest, String),
     #[error(transparent)]
     Digest(#[from] InvalidDigest),
-    #[error("the bytes that came have the digest {got}, not {said}")]
+    #[error("digest mismatch: the uploaded data has digest {got}, expected {said}")]
     OtherDigest { said: Digest, got: Digest },
-    #[error("this upload is unknown here, or was given up: begin it again")]
+    #[error("the upload is unknown to this node or was cancelled: restart it")]
     NoUpload,
-    #[error("the chunk does not begin where the upload stands, at byte {0}")]
+    #[error("the chunk must start at the upload's current offset, byte {0}")]
     Gap(u64),
-    #[error("the chunk has another length than its header says")]
+    #[error("the chunk's length does not match its header")]
     Size,
-    #[error("the blob has {0} bytes: a range must begin before its end")]
+    #[error("invalid range: the blob has only {0} bytes")]
     Range(u64),
     #[error("{0}")]
     Parameter(String),

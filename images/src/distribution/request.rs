@@ -1,6 +1,4 @@
-//! What a request asks of a registry.
-//!
-//! Decides by method, path and query alone.
+//! Parses a registry API request from its method, path and query.
 
 use api::reference::{OWN_REGISTRY, Reference};
 use hyper::Method;
@@ -66,9 +64,10 @@ impl Call {
             Method::DELETE => Some(Verb::Delete),
             _ => None,
         };
-        let unsupported = || Fault::Unsupported(format!("{method} {path} is nothing that a registry does"));
+        let unsupported = || Fault::Unsupported(format!("{method} {path} is not a registry API operation"));
         let page = || -> Result<Page, Fault> {
-            let wrong = |_| Fault::Parameter("n is the number of names that are wanted".into());
+            let wrong =
+                |_| Fault::Parameter("the parameter n must be the number of results to return".into());
             let count = query("n").map(|count| count.parse().map_err(wrong)).transpose()?;
             Ok(Page { count, last: query("last").map(String::from) })
         };
@@ -127,7 +126,7 @@ fn repository(parts: &[&str]) -> Result<String, Fault> {
     let name = parts.join("/");
     match Reference::parse(&format!("{OWN_REGISTRY}/{name}")) {
         Ok(parsed) if parsed.path() == name => Ok(name),
-        Ok(_) => Err(Fault::Name(name, "a tag or a digest does not belong to it".into())),
+        Ok(_) => Err(Fault::Name(name, "the name must not include a tag or digest".into())),
         Err(why) => Err(Fault::Name(name.chars().take(60).collect(), why.to_string())),
     }
 }

@@ -1,6 +1,5 @@
-//! Uploads under way on this machine, and the blobs that came for a manifest still to come.
-//!
-//! Decides whose an upload is, and that a repository may name a blob that was brought to it. Time comes in as an argument.
+//! Tracks the uploads in progress on this node, their owners, and uploaded blobs whose manifest has not
+//! arrived yet. A repository may reference the blobs that were uploaded to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,7 +69,9 @@ impl Uploads {
     pub fn begin(&self, id: String, repository: &str, now_ms: u64) -> Result<(), Fault> {
         let mut state = self.state();
         if state.open.len() >= AT_ONCE {
-            return Err(Fault::Unavailable(format!("{AT_ONCE} uploads are under way here: try again later")));
+            return Err(Fault::Unavailable(format!(
+                "{AT_ONCE} uploads are already in progress on this node: try again later"
+            )));
         }
         let upload = self.store.upload().map_err(|error| Fault::Unavailable(no_room(&error)))?;
         let open = Open { repository: repository.into(), upload: Some(upload), heard_ms: now_ms };
@@ -135,12 +136,12 @@ impl Uploads {
 }
 
 fn busy() -> Fault {
-    Fault::Unavailable("another request writes to this upload".into())
+    Fault::Unavailable("another request is writing to this upload".into())
 }
 
 /// What to say of a disk's error.
 pub fn no_room(error: &std::io::Error) -> String {
-    format!("this machine cannot store it: {error}; 'skein image rm' makes room")
+    format!("this node cannot store the upload: {error}; free some space with 'skein image rm'")
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
-//! `.dockerignore`, and patterns for paths.
-//!
-//! Decides which paths are left out: the last line that matches a path, or a directory above it, counts.
+//! `.dockerignore` and path patterns. The last line that matches a path or one of its parent directories
+//! wins.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -65,7 +64,7 @@ pub fn pattern(text: &str) -> Result<Pattern, String> {
             _ => out.push(c),
         }
     }
-    Pattern::new(&out).map_err(|error| format!("{text} is no pattern: {}", error.msg))
+    Pattern::new(&out).map_err(|error| format!("invalid pattern {text}: {}", error.msg))
 }
 
 /// A path from the root, without `.` and `..`. Nothing is above the root.

@@ -1,4 +1,4 @@
-//! Texts in, instructions and words out.
+//! Tests of Dockerfile parsing and word expansion.
 
 use std::path::Path;
 
@@ -26,8 +26,8 @@ fn mistakes_have_their_lines() {
     for (text, why) in [
         ("apt-get x", "unknown instruction"),
         ("COPY --form=a b c", "--from"),
-        ("RUN <<A", "does not end"),
-        ("USER", "needs"),
+        ("RUN <<A", "unterminated heredoc"),
+        ("USER", "requires at least one argument"),
     ] {
         let error = parse(&format!("FROM a\n{text}")).unwrap_err();
         assert!(error.line == 2 && error.why.contains(why), "{error:?}");

@@ -1,6 +1,5 @@
-//! Words of an instruction: quotes, escapes and variables, as Docker's reference describes them.
-//!
-//! Decides what a word means with given variables. A variable's value is text: it is never read again.
+//! Splits an instruction into words, handling quotes, escapes and variables as in Docker's reference. A
+//! variable's value is not expanded again.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -82,7 +81,7 @@ impl Scope {
         }
         let pairs = split(text, self.escape).into_iter().map(|word| match word.split_once('=') {
             Some((name, value)) if !name.is_empty() => Ok((self.word(name)?, self.word(value)?)),
-            _ => Err(format!("{word} is not NAME=VALUE: put a value with blanks in quotes")),
+            _ => Err(format!("{word} is not NAME=VALUE: quote values that contain spaces")),
         });
         pairs.collect()
     }
@@ -93,13 +92,13 @@ impl Scope {
         while let Some(c) = text.next() {
             match (c, within) {
                 _ if depth > DEPTH_MAX || out.len() > LENGTH_MAX => {
-                    return Err("variables make this too long".into());
+                    return Err("the text is too long after variable expansion".into());
                 }
                 ('"', Within::Quotes) | ('}', Within::Braces) => return Ok(out),
                 ('$', _) => out += &self.variable(text, depth + 1)?,
                 ('"', _) if is_bare => out += &self.read(text, Within::Quotes, depth + 1)?,
                 ('\'', _) if is_bare && !text.clone().any(|c| c == '\'') => {
-                    return Err("a ' is not closed".into());
+                    return Err("unterminated single quote".into());
                 }
                 ('\'', _) if is_bare => out.extend(text.by_ref().take_while(|c| *c != '\'')),
                 _ if c == self.escape => {
@@ -112,8 +111,8 @@ impl Scope {
             }
         }
         match within {
-            Within::Quotes => Err("a \" is not closed".into()),
-            Within::Braces => Err("a ${ is not closed".into()),
+            Within::Quotes => Err("unterminated double quote".into()),
+            Within::Braces => Err("unterminated ${".into()),
             Within::Word | Within::Heredoc => Ok(out),
         }
     }
@@ -142,7 +141,7 @@ impl Scope {
                 let (old, new) = word.split_once('/').unwrap_or((&word, ""));
                 replaced(&value, old, new, is_double)
             }
-            _ => return Err(format!("${{{name}…}} takes :- :+ :? # % and / only")),
+            _ => return Err(format!("unsupported modifier in ${{{name}…}}: use :- :+ :? # % or /")),
         })
     }
 }

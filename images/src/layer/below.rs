@@ -1,6 +1,4 @@
-//! The layers under one, seen as overlayfs shows them.
-//!
-//! Decides which of them has a path. It follows no symlinks: who asks has resolved them.
+//! Looks up a path in the lower layers, as overlayfs would. The caller must have resolved symlinks.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,6 +1,5 @@
-//! What a container has changed of its image.
-//!
-//! Decides that neither the places of its mounts count, nor files that were only opened for writing.
+//! Lists the files that a container has changed, excluding mount points and files that were only opened for
+//! writing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

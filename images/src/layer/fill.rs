@@ -1,7 +1,6 @@
-//! An empty volume gets what an image has in its place.
-//!
-//! Decides what is copied: directories, files and symlinks, with owners, modes and times. It must not follow a link on either side: another
-//! container may write to the volume meanwhile.
+//! Populates an empty volume with the image's files at the mount point: directories, files and symlinks, with
+//! owners, modes and times. Symlinks are never followed on either side, because another container may be
+//! writing to the volume.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -34,8 +33,9 @@ pub fn fill_volume(root: impl AsFd, path: &Path, volume: &Path) -> io::Result<()
 }
 
 fn copy(from: &File, to: &File, levels: usize) -> io::Result<()> {
-    let levels =
-        levels.checked_sub(1).ok_or_else(|| io::Error::other("the image's directories lie too deep"))?;
+    let levels = levels
+        .checked_sub(1)
+        .ok_or_else(|| io::Error::other("the image's directories are nested too deeply"))?;
     let held = |directory: &File| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
     for entry in fs::read_dir(held(from))? {
         let entry = entry?;

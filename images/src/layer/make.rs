@@ -1,6 +1,5 @@
-//! Single entries, made in an open directory.
-//!
-//! Decides what a later entry does to an earlier one of its name. Must not follow a symlink at the last component.
+//! Creates single entries in an open directory, replacing an earlier entry of the same name. A symlink in the
+//! last path component is never followed.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,6 +1,5 @@
-//! What a file has beside its name and bytes: mode, owner, time, attributes.
-//!
-//! Decides which attributes an image may set. Must not take what a header says for more than it can hold.
+//! File metadata in a layer: mode, owner, time, and the extended attributes that an image may set. Header
+//! values are range-checked.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

@@ -1,6 +1,4 @@
-//! A new layer: its entries, and their archive.
-//!
-//! Decides how entries are written; devices and sockets are not. Must not choose them.
+//! Writes the given entries as a new layer archive, skipping devices and sockets.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -56,7 +54,7 @@ pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
         let name = path.file_name().unwrap_or_default();
         let written = match entry {
             _ if name.as_encoded_bytes().starts_with(b".wh.") => {
-                Err(io::Error::other("no file of an image can have such a name"))
+                Err(io::Error::other("this file name is not allowed in an image"))
             }
             Entry::Deleted => {
                 let whiteout = path.with_file_name(OsString::from_iter([".wh.".as_ref(), name]));
@@ -116,7 +114,7 @@ fn copy(
             if bytes.limit() == 0 {
                 Ok(())
             } else {
-                Err(io::Error::other("it changed while it was read: try again"))
+                Err(io::Error::other("the file changed while it was being read: try again"))
             }
         }
         _ => Ok(()),

@@ -1,7 +1,5 @@
-//! What a tar's extended headers say of an entry.
-//!
-//! Decides where a record ends: where it says, since values are any bytes. The crate `tar` ends them at line breaks, of which
-//! attributes may have some. Must not trust a length.
+//! Parses PAX extended headers. Records are split by their declared, bounds-checked length. The `tar` crate
+//! splits them at newlines, which breaks on binary attribute values.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};

@@ -1,6 +1,5 @@
-//! Sparse files as GNU tar writes them into archives of the newer format (its version 1.0): a map of what is data, then the data.
-//!
-//! Decides where the holes are. Must not believe a map that leads out of the file.
+//! Unpacks sparse files in GNU tar's PAX format 1.0: a map of the data regions, followed by the data. Regions
+//! outside the file are rejected.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};

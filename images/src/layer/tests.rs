@@ -1,4 +1,4 @@
-//! Awkward layers, and what a plain model makes of the same archives.
+//! Tests of unusual layers, compared with a simple model of the same archives.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -24,7 +24,7 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
         file(&mut archive, "etc/second");
         let root = tempfile::tempdir().unwrap();
         let refused = unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap_err();
-        let text = "entry 2 of the layer (the one after \"etc/first\") has a name or attributes of more than 1048576 bytes";
+        let text = "layer entry 2 (after \"etc/first\") has a name or attributes larger than 1048576 bytes";
         assert_eq!(refused.to_string(), text, "{kind:?}");
     }
 }

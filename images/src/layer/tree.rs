@@ -1,7 +1,6 @@
-//! The directory that a layer grows in, over the layers below it.
-//!
-//! Decides where a path leads: by what this layer has, and where it has nothing, by what lies below. Directories that no
-//! entry names are made as those below are, files below that a link names are copied up. Must not lead outside.
+//! The directory that a layer is unpacked into. Paths are resolved in this layer first and then in the lower
+//! ones, and never lead outside. Implicit parent directories inherit the lower layers' metadata, and hard
+//! link targets in lower layers are copied up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};

@@ -1,7 +1,5 @@
-//! Files to read: the layers of an image as a container sees them, or a directory without what is ignored.
-//!
-//! Decides which layer has a name, and where links lead: never outside. Every path is opened without following any, so that whoever
-//! changes files meanwhile cannot lead it elsewhere.
+//! Read-only file trees: an image's merged layers, or a directory minus its ignored files. Symlinks are
+//! resolved inside the tree, and the kernel never follows one, so concurrent changes cannot redirect a read.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -57,7 +55,7 @@ impl Node {
     /// A regular file or a directory.
     pub fn open(&self) -> io::Result<File> {
         if !self.stat.is_file() && !self.stat.is_dir() {
-            return Err(io::Error::other(format!("/{} is no regular file", self.path.display())));
+            return Err(io::Error::other(format!("/{} is not a regular file", self.path.display())));
         }
         Ok(open_real(&*self.layers[0], &self.path, OFlag::O_NONBLOCK)?.into())
     }

@@ -1,6 +1,4 @@
-//! What a registry asks for when it answers 401: the header `WWW-Authenticate`.
-//!
-//! Decides what is asked. It must not know who asks.
+//! Parses the `WWW-Authenticate` challenge of a registry's 401 response.
 
 /// One way to say who one is.
 #[derive(Debug, Clone, PartialEq, Eq)]

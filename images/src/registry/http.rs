@@ -1,6 +1,5 @@
-//! Requests to one server, redirects followed, with a limit on every silence and length.
-//!
-//! Decides whom an `Authorization` reaches: nobody but the server that it was made for.
+//! HTTP requests with redirects, timeouts and size limits. An `Authorization` header is sent only to the
+//! server that it was issued for.
 
 use std::fs::File;
 use std::io;
@@ -72,7 +71,7 @@ pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
     let answer =
         http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await.map_err(io::Error::other)?;
     if !answer.status().is_success() {
-        return Err(io::Error::other(format!("the server says {}", answer.status())));
+        return Err(io::Error::other(format!("the server returned {}", answer.status())));
     }
     let mut body = Paced::new(answer.into_body(), url);
     while let Some(piece) = body.piece().await.map_err(io::Error::other)? {
@@ -109,8 +108,7 @@ impl Http {
         mut headers: Vec<(HeaderName, String)>,
         payload: &Payload<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let malformed =
-            |url: &str| RegistryError::Nonsense { at: url.into(), why: "it is no address".into() };
+        let malformed = |url: &str| RegistryError::Nonsense { at: url.into(), why: "invalid URL".into() };
         let mut url: Uri = url.parse().map_err(|_| malformed(url))?;
         for _ in 0..REDIRECTS {
             let host = url.host().ok_or_else(|| malformed(&url.to_string()))?.to_string();
@@ -133,18 +131,19 @@ impl Http {
             let next = next.to_str().ok().and_then(|next| follow(&url, next));
             let next = next.ok_or_else(|| RegistryError::Nonsense {
                 at: server(&url),
-                why: "it leads to no place that may follow".into(),
+                why: "invalid or disallowed redirect".into(),
             })?;
             if server(&next) != server(&url) {
                 if matches!(payload, Payload::Secret(_)) {
-                    let why = "it wants credentials to be sent elsewhere".into();
+                    let why =
+                        "refusing to follow a redirect that would send credentials to another server".into();
                     return Err(RegistryError::Nonsense { at: server(&url), why });
                 }
                 headers.retain(|(name, _)| name != AUTHORIZATION);
             }
             url = next;
         }
-        Err(RegistryError::Nonsense { at: server(&url), why: "it leads from place to place".into() })
+        Err(RegistryError::Nonsense { at: server(&url), why: "too many redirects".into() })
     }
 
     async fn once(
@@ -153,7 +152,7 @@ impl Http {
         request: Builder,
         payload: &Payload<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let malformed = |_| RegistryError::Nonsense { at: url.to_string(), why: "it is no address".into() };
+        let malformed = |_| RegistryError::Nonsense { at: url.to_string(), why: "invalid URL".into() };
         let unreachable = |why: String| match self.proxies.to(url) {
             Some(proxy) => {
                 let why = format!("through the proxy {}: {why}", server(proxy.uri()));
@@ -174,10 +173,10 @@ impl Http {
                     _ => Empty::new().map_err(|never| match never {}).boxed(),
                 };
                 let answer = timeout(SILENCE, ask(request.body(body).map_err(malformed)?)).await;
-                return answer.map_err(|_| unreachable("it says nothing".into()))?;
+                return answer.map_err(|_| unreachable("timed out waiting for a response".into()))?;
             }
         };
-        let file = open().map_err(|error| unreachable(format!("the blob cannot be read: {error}")))?;
+        let file = open().map_err(|error| unreachable(format!("cannot read the blob: {error}")))?;
         sent.store(0, Ordering::Relaxed);
         let (sender, body) = Channel::<Bytes, io::Error>::new(4);
         let request = request.header(CONTENT_LENGTH, size).body(body.boxed()).map_err(malformed)?;
@@ -192,7 +191,7 @@ impl Http {
                 () = tokio::time::sleep(patience) => {
                     let now = sent.load(Ordering::Relaxed);
                     if fed || now == before {
-                        return Err(unreachable("it takes no more".into()));
+                        return Err(unreachable("timed out sending the request body".into()));
                     }
                     before = now;
                 }
@@ -239,9 +238,9 @@ impl<'a> Paced<'a> {
         loop {
             let frame = tokio::select! {
                 biased;
-                frame = timeout(SILENCE, self.body.frame()) => frame.map_err(|_| broken("it fell silent".into()))?,
+                frame = timeout(SILENCE, self.body.frame()) => frame.map_err(|_| broken("timed out reading the response".into()))?,
                 () = &mut self.time => {
-                    return Err(broken(format!("it gave less than {LEAST} bytes in {} s", LEAST_IN.as_secs())));
+                    return Err(broken(format!("received less than {LEAST} bytes in {} s", LEAST_IN.as_secs())));
                 }
             };
             let frame = frame.transpose().map_err(|error| broken(cause(&error)))?;
@@ -262,7 +261,7 @@ pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, Regi
     while let Some(piece) = body.piece().await? {
         bytes.extend_from_slice(&piece);
         if bytes.len() as u64 > limit {
-            let why = format!("its answer is longer than {limit} bytes");
+            let why = format!("the response is larger than {limit} bytes");
             return Err(RegistryError::Nonsense { at: at.into(), why });
         }
     }
@@ -275,9 +274,9 @@ async fn look_up(host: &str) -> Result<(), RegistryError> {
     let unresolved = |why: String| RegistryError::Unresolved { host: host.into(), why };
     let found = timeout(REACH, tokio::net::lookup_host((name, 0))).await;
     let mut found = found
-        .map_err(|_| unresolved("no name server answers".into()))?
+        .map_err(|_| unresolved("the DNS lookup timed out".into()))?
         .map_err(|error| unresolved(error.to_string()))?;
-    found.next().map(drop).ok_or_else(|| unresolved("it has no address".into()))
+    found.next().map(drop).ok_or_else(|| unresolved("the DNS lookup returned no address".into()))
 }
 
 /// Scheme, host and port.
@@ -312,10 +311,10 @@ fn cause(error: &dyn std::error::Error) -> String {
     let text = deepest.to_string();
     match () {
         () if text.contains("InvalidContentType") => {
-            "it does not speak TLS: if it is to be asked in plain text, say so in its hosts.toml".into()
+            "the server does not use TLS: to use plain HTTP, set an http:// URL in its hosts.toml".into()
         }
         () if text.contains("invalid HTTP version") => {
-            "it does not speak plain HTTP: if it speaks TLS, its hosts.toml must say https://".into()
+            "the server does not use plain HTTP: if it uses TLS, set an https:// URL in its hosts.toml".into()
         }
         () => text,
     }
@@ -371,7 +370,7 @@ impl ServerCertVerifier for Trust {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
             return Ok(ServerCertVerified::assertion());
         }
-        let none = "this machine trusts no authorities: install the package ca-certificates";
+        let none = "this node has no trusted CA certificates: install the ca-certificates package";
         let verifier = self.verifier.as_ref().ok_or_else(|| rustls::Error::General(none.into()))?;
         verifier.verify_server_cert(certificate, between, name, stapled, now)
     }

@@ -1,6 +1,5 @@
-//! Credentials for registries, as `docker login` writes them and pull secrets hold them.
-//!
-//! Decides which of them fit a registry. It must not show them to anybody.
+//! Registry credentials in the format of `docker login` and pull secrets, and matching them to a registry.
+//! They must never be logged or displayed.
 
 use std::collections::BTreeMap;
 

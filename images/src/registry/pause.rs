@@ -1,6 +1,5 @@
-//! How long a registry wants to be left alone: `Retry-After` (RFC 9110, 10.2.3).
-//!
-//! Decides how much of it is believed. A date counts from the answer's own, so no clocks need to agree.
+//! Parses and caps a registry's `Retry-After` header (RFC 9110, 10.2.3). A date is taken relative to the
+//! response's own date, so clock skew does not matter.
 
 use std::time::Duration;
 
@@ -21,7 +20,7 @@ pub fn asked(headers: &HeaderMap) -> Option<Duration> {
 
 /// For the end of a message.
 pub fn told(pause: &Option<Duration>) -> String {
-    pause.map(|pause| format!(" (it asks for a pause of {} s)", pause.as_secs())).unwrap_or_default()
+    pause.map(|pause| format!(" (retry after {} s)", pause.as_secs())).unwrap_or_default()
 }
 
 #[cfg(test)]

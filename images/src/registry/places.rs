@@ -1,6 +1,4 @@
-//! Where a registry's images are asked for: `hosts.toml`, as containerd has it.
-//!
-//! Decides order and form of the places. It must not ask them anything.
+//! Reads containerd's `hosts.toml` format into the ordered list of mirrors and servers for a registry.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -107,7 +105,7 @@ fn place(url: &str, options: Options, folder: &Path, is_mirror: bool) -> Result<
         None => Vec::new(),
         Some(Value::String(one)) => vec![folder.join(one)],
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(|one| folder.join(one)).collect(),
-        Some(_) => return Err("ca must be a file's name, or a list of them".into()),
+        Some(_) => return Err("ca must be a file name or a list of file names".into()),
     };
     Ok(Place {
         base,

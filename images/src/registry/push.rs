@@ -1,6 +1,5 @@
-//! Images on their way to a registry, and whether it knows a user.
-//!
-//! Decides which blobs go: those that the registry neither has nor can take from another of its images.
+//! Pushes images and verifies logins. A blob is uploaded only if the registry does not have it and cannot
+//! mount it from another repository.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -108,9 +107,10 @@ impl Registry {
             None => self.tell(&Method::POST, "blobs/uploads/", Payload::Nothing, None).await?,
         };
         let server = self.server()?;
-        let at: Uri = self.url(server, "").parse().map_err(|_| self.nonsense("its address is none"))?;
+        let at: Uri = self.url(server, "").parse().map_err(|_| self.nonsense("invalid URL"))?;
         let place = begun.headers().get(LOCATION).and_then(|place| http::follow(&at, place.to_str().ok()?));
-        let place = place.ok_or_else(|| self.nonsense("it does not say where a blob is to go"))?.to_string();
+        let place =
+            place.ok_or_else(|| self.nonsense("the upload response has no Location header"))?.to_string();
         let separator = if place.contains('?') { '&' } else { '?' };
         let url = format!("{place}{separator}digest={}", blob.digest);
         let payload = Payload::Blob { open: blob.open, size: blob.size, sent: blob.sent };
@@ -150,7 +150,8 @@ impl Registry {
         }
         let challenges = answer.headers().get_all(WWW_AUTHENTICATE).iter();
         let challenge = challenges.filter_map(|header| challenge::parse(header.to_str().ok()?)).next();
-        let challenge = challenge.ok_or_else(|| nonsense("it does not say how to log in"))?;
+        let challenge =
+            challenge.ok_or_else(|| nonsense("the response has no supported authentication challenge"))?;
         let refused = |error: RegistryError| match error.is_denial() {
             true => RegistryError::NoSuchUser { registry: name.clone() },
             false => error,
@@ -162,7 +163,7 @@ impl Registry {
     }
 
     fn server(&self) -> Result<&Server, RegistryError> {
-        self.servers.first().ok_or_else(|| self.nonsense("its hosts.toml names no server"))
+        self.servers.first().ok_or_else(|| self.nonsense("its hosts.toml lists no server"))
     }
 
     fn url(&self, server: &Server, what: &str) -> String {

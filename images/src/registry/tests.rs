@@ -1,4 +1,4 @@
-//! The client beside a small server that says what registries say, and breaks off where lines do.
+//! Tests of the client against a small fake registry, including dropped connections.
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -156,11 +156,11 @@ fn a_registry_that_gives_nothing_is_told_with_its_reason() {
         let ask = async |name: &str, keys: &[Key]| image(port, name, keys).find().await.unwrap_err();
         let keys = keys(port);
         for (error, words, settled) in [
-            (ask("team/app:1", &[]).await, "name a pull secret", true),
-            (ask("team/app:1", &keys[..1]).await, "refuses team/app to the users", true),
+            (ask("team/app:1", &[]).await, "add a pull secret", true),
+            (ask("team/app:1", &keys[..1]).await, "denied access to team/app with the credentials", true),
             (ask("team/app:none", &keys).await, "has no team/app:none", true),
             (ask("team/app:busy", &keys).await, "429 Too Many Requests: slow down", false),
-            (ask("round/app:1", &keys).await, "leads from place to place", false),
+            (ask("round/app:1", &keys).await, "too many redirects", false),
         ] {
             assert!(error.to_string().contains(words), "{error}");
             assert_eq!(error.is_settled(), settled, "{error}");
@@ -169,7 +169,7 @@ fn a_registry_that_gives_nothing_is_told_with_its_reason() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let error = runtime.block_on(image(closed, "a:1", &[]).find()).unwrap_err();
-    assert!(error.to_string().contains("cannot be reached: Connection refused"), "{error}");
+    assert!(error.to_string().contains("is unreachable: Connection refused"), "{error}");
 }
 
 #[test]
@@ -189,7 +189,9 @@ fn what_keeps_a_mirror_from_helping_is_told() {
         let text = refused.to_string();
         assert!(text.contains("Connection refused") && !refused.is_settled(), "{text}");
         assert!(
-            text.contains(&format!("mirror was asked before: registry 127.0.0.1:{port} gives")),
+            text.contains(&format!(
+                "mirror was tried first: registry 127.0.0.1:{port} requires authentication"
+            )),
             "{text}"
         );
         // One that has not got it is no trouble.
@@ -217,5 +219,5 @@ fn a_registry_that_speaks_tls_is_not_asked_in_plain_text() {
             () = serve => unreachable!(),
         }
     });
-    assert!(error.to_string().contains("must say https://"), "{error}");
+    assert!(error.to_string().contains("set an https:// URL"), "{error}");
 }

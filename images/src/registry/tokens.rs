@@ -1,7 +1,5 @@
-//! What a registry is told when it asks who one is.
-//!
-//! Decides how a token is asked for: with a name and a password, or with the token of longer life that a login has left in place
-//! of them. That one goes to nobody but the server that the registry names.
+//! Registry authentication. A token is requested with a username and password, or with the refresh token from
+//! an earlier login. The refresh token is sent only to the token service that the registry names.
 
 use hyper::Method;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -29,7 +27,7 @@ impl Registry {
             return Ok(key.filter(|key| key.identity().is_none()).map(Key::basic));
         };
         if server.place.base.starts_with("https://") && !realm.starts_with("https://") {
-            return Err(self.nonsense("it wants credentials in plain text"));
+            return Err(self.nonsense("refusing to send credentials over plain HTTP"));
         }
         let scopes = self.scopes(scope.as_deref());
         let service = service.iter().map(|service| format!("service={}", escaped(service)));
@@ -57,9 +55,8 @@ impl Registry {
             .token
             .or(token.access_token)
             .filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
-        let token = token.ok_or_else(|| {
-            self.nonsense(&format!("{realm} gives no token where the registry says that it does"))
-        })?;
+        let token =
+            token.ok_or_else(|| self.nonsense(&format!("the token service {realm} returned no token")))?;
         Ok(Some(format!("Bearer {token}")))
     }
 }

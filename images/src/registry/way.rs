@@ -1,7 +1,6 @@
-//! The way to a server: straight, or through the proxy that the environment names.
-//!
-//! Decides which, as Docker and containerd do: by HTTPS_PROXY, HTTP_PROXY and NO_PROXY, and never for this machine itself and the cluster's registry. Only a
-//! proxy that is asked in plain text for a plain registry sees what is said.
+//! Chooses between a direct connection and a proxy, using HTTPS_PROXY, HTTP_PROXY and NO_PROXY as Docker and
+//! containerd do. Localhost and the cluster's registry are never proxied. A proxy can read the traffic only
+//! if the registry uses plain HTTP.
 
 use std::io::{Error, IoSlice};
 use std::net::IpAddr;

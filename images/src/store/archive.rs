@@ -1,8 +1,8 @@
-//! Loading an archive in one pass, from any reader: a tar of an OCI image layout, or what `docker save` has written over the years.
+//! Loads an OCI layout or any generation of `docker save` archive, in one pass from any reader.
 //!
-//! Decides which images of an archive are taken: those whose every blob came, with the right digest and
-//! size. Nothing of an archive becomes visible before all of it has been verified; blobs are published
-//! children first. Must not use any path of the archive as a path here.
+//! An image is loaded only if all its blobs are present with the right digest and size. Nothing becomes
+//! visible until the whole archive is verified, and blobs are published before the manifests that reference
+//! them. Paths in the archive are never used as local paths.
 
 mod docker;
 
@@ -42,29 +42,30 @@ fn brief(error: &io::Error) -> String {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    #[error("the archive is damaged or cut off: {}; make it again, for example with skopeo", brief(.0))]
+    #[error("the archive is corrupted or truncated: {}; recreate it, for example with skopeo", brief(.0))]
     Damaged(#[source] io::Error),
-    #[error("the archive is packed with {0}: unpack it on the way, '{0} -dc FILE | skein load'")]
+    #[error("the archive is compressed with {0}: decompress it with '{0} -dc FILE | skein load'")]
     Packed(&'static str),
     #[error("the archive has more than {ENTRIES_MAX} entries")]
     TooManyEntries,
-    #[error("the archive's entry {0:?} leads out of the archive; refusing all of it")]
+    #[error("the archive was rejected: entry {0:?} points outside the archive")]
     Escapes(String),
     #[error(
-        "neither index.json nor manifest.json: not an archive of images; write one with 'docker save' or 'skopeo copy … oci-archive:FILE:NAME'"
+        "not an image archive: it has neither index.json nor manifest.json; create one with 'docker save' or 'skopeo copy … \
+         oci-archive:FILE:NAME'"
     )]
     NotAnArchive,
     #[error("the archive's {file} is not valid: {source}")]
     BadIndex { file: &'static str, source: serde_json::Error },
-    #[error("the archive lacks the file {0:?} that an image of it needs; it is incomplete, make it again")]
+    #[error("the archive is incomplete: the file {0:?} is missing; recreate the archive")]
     MissingFile(String),
-    #[error("the archive's blob {digest} has the digest {got}; make the archive again")]
+    #[error("the archive's blob {digest} has the digest {got}; recreate the archive")]
     WrongDigest { digest: Digest, got: Digest },
-    #[error("the archive's blob {digest} has {got} bytes where the manifest says {expected}")]
+    #[error("the archive's blob {digest} has {got} bytes, but the manifest declares {expected}")]
     WrongSize { digest: Digest, expected: u64, got: u64 },
-    #[error("the archive lacks the blob {0}; it is incomplete, make it again")]
+    #[error("the archive is incomplete: the blob {0} is missing; recreate the archive")]
     MissingBlob(Digest),
-    #[error("no image in the archive is for this machine ({0})")]
+    #[error("the archive has no image for this node's platform ({0})")]
     WrongPlatform(&'static str),
     #[error("the archive's indexes are nested too deeply")]
     TooDeep,
@@ -193,7 +194,7 @@ impl Load<'_> {
         let staged = Staged(self.store.stage());
         let (got, size) = copy_hashed(entry, &staged.0)?;
         if size < announced {
-            let cut = io::Error::new(io::ErrorKind::UnexpectedEof, "it ends in the middle of a file");
+            let cut = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
             return Err(ArchiveError::Damaged(cut));
         }
         let named = path.strip_prefix("blobs/sha256/").and_then(|hex| Digest::from_hex(hex).ok());

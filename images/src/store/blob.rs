@@ -1,7 +1,5 @@
-//! Bringing one blob in: written to the staging directory, verified, synced, renamed.
-//!
-//! Must not let a blob appear under its digest before its bytes are known to have that digest and size
-//! and are on the disk.
+//! Adds a blob to the store: it is written to the staging directory, checked against its digest and size,
+//! synced, and only then renamed into place.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -11,22 +9,22 @@ use super::ImageStore;
 use super::upload::Upload;
 use crate::Digest;
 
-/// How the name of a blob ends that was put aside.
+/// The file name suffix of a quarantined blob.
 pub(crate) const DAMAGED: &str = ".damaged";
 
 #[derive(Debug, thiserror::Error)]
 pub enum PutError {
-    #[error("blob {digest}: {got} bytes came where {expected} were announced; fetch it again")]
+    #[error("blob {digest}: received {got} bytes, expected {expected}; fetch it again")]
     WrongSize { digest: Digest, expected: u64, got: u64 },
-    #[error("blob {digest}: the bytes that came have the digest {got}; fetch it from elsewhere")]
+    #[error("blob {digest}: the received data has the digest {got}; fetch it from another source")]
     WrongDigest { digest: Digest, got: Digest },
-    #[error("blob {digest}: reading it failed: {source}")]
+    #[error("blob {digest}: read failed: {source}")]
     Source { digest: Digest, source: io::Error },
     #[error("blob {digest}: cannot write it to the store: {source}; is the disk full?")]
     Store { digest: Digest, source: io::Error },
 }
 
-/// A blob on its way in. Dropped before `finish`, it leaves nothing.
+/// A blob that is being written. Dropping it before `finish` discards the data.
 #[derive(Debug)]
 pub struct Ingest {
     upload: Upload,
@@ -35,7 +33,7 @@ pub struct Ingest {
 }
 
 impl ImageStore {
-    /// Takes a blob from a reader, for example a peer's stream.
+    /// Adds a blob from a reader, such as a stream from another node.
     pub fn put(&self, digest: &Digest, size: u64, mut reader: impl Read) -> Result<(), PutError> {
         let digest = *digest;
         let mut ingest = self.ingest(&digest, size)?;
@@ -51,13 +49,13 @@ impl ImageStore {
         }
     }
 
-    /// The same piece by piece.
+    /// Starts adding a blob in chunks.
     pub fn ingest(&self, digest: &Digest, size: u64) -> Result<Ingest, PutError> {
         let upload = self.upload().map_err(|source| PutError::Store { digest: *digest, source })?;
         Ok(Ingest { upload, digest: *digest, expected: size })
     }
 
-    /// Reads the blob again: false, and it is put aside, if its bytes are not those of its digest any more.
+    /// Rereads a blob. If it no longer matches its digest, quarantines it and returns false.
     pub fn verify(&self, digest: &Digest) -> bool {
         let read = File::open(self.blob(digest)).and_then(Digest::of_reader);
         let damaged = reads_damaged(digest, read.as_ref().copied());
@@ -67,13 +65,14 @@ impl ImageStore {
         !damaged
     }
 
-    /// A damaged blob counts as missing from now on. Its bytes stay until a good copy comes.
+    /// Quarantines a corrupted blob, so that it counts as missing. Its data is kept until a good copy
+    /// arrives.
     pub(crate) fn put_aside(&self, digest: &Digest) {
-        // One that cannot be renamed is found damaged again.
+        // If the rename fails, the corruption is detected again next time.
         let _ = fs::rename(self.blob(digest), aside(&self.blobs, digest));
     }
 
-    /// Whether the blob is missing because it was damaged.
+    /// Whether the blob is missing because it was quarantined.
     pub fn is_damaged(&self, digest: &Digest) -> bool {
         !self.has(digest) && aside(&self.blobs, digest).exists()
     }
@@ -112,23 +111,23 @@ pub(super) fn publish(blobs: &Path, staged: &Path, digest: &Digest) -> io::Resul
     File::open(blobs)?.sync_all()
 }
 
-/// Other bytes, or such as the disk does not give back. Any other error says nothing about them.
+/// Whether the data has the wrong digest or the disk cannot read it. Other errors do not indicate corruption.
 pub(crate) fn reads_damaged(digest: &Digest, read: Result<Digest, &io::Error>) -> bool {
     read.map_or_else(|error| error.raw_os_error() == Some(libc::EIO), |got| got != *digest)
 }
 
-/// No digest's name: nothing takes it for a blob.
+/// The path of a quarantined blob. It is not a valid digest, so it is never mistaken for a blob.
 fn aside(blobs: &Path, digest: &Digest) -> PathBuf {
     blobs.join(format!("{}{DAMAGED}", digest.hex()))
 }
 
-/// A file in the staging directory that goes when its owner does, unless it was renamed away.
+/// A file in the staging directory that is deleted on drop, unless it has been renamed.
 #[derive(Debug)]
 pub(crate) struct Staged(pub PathBuf);
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // Renamed away in the good case; a leftover is cleared at the next open.
+        // On success the file has already been renamed. If removal fails, the next `open` cleans up.
         let _ = fs::remove_file(&self.0);
     }
 }

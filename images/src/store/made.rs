@@ -1,6 +1,5 @@
-//! Blobs that are made here: layers and documents.
-//!
-//! Decides that layers are packed with gzip, which every registry and runtime takes, quickly before tightly.
+//! Creates blobs locally: layers and JSON documents. Layers use gzip, which every registry and runtime
+//! supports, at a level that favours speed.
 
 use std::io::{self, BufWriter, Write};
 

@@ -1,6 +1,5 @@
-//! Writing images as an archive that everybody reads: an OCI image layout, with Docker's `manifest.json` beside it.
-//!
-//! Decides what stands in it. Its length is known before its first byte, so that readers see one that was cut off.
+//! Saves images as an OCI layout that also has Docker's `manifest.json`. The archive's length is known in
+//! advance, so readers can detect truncation.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -85,7 +84,10 @@ impl Saving {
             tar.append_data(&mut header(*size), path(digest), &mut bytes)?;
             if Digest::from_bytes(bytes.hasher.finalize().into()) != *digest {
                 store.verify(digest);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("blob {digest} is damaged")));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("blob {digest} is corrupted"),
+                ));
             }
         }
         tar.into_inner()?.flush()

@@ -1,9 +1,8 @@
-//! An image's layers as directories, each unpacked once.
+//! Unpacks each layer of an image into a directory, once.
 //!
-//! Decides when a layer directory counts as good: unpacked whole, its digest equal to the configuration's
-//! diff id, synced, then renamed into place. Its name says which images may share it: all that have the layer, or those that
-//! have the same layers below it too, if it depends on them. Must not trust a compressed layer because its blob's digest
-//! was right: the diff id is verified as well.
+//! The directory is renamed into place only after it is complete, matches the configuration's diff ID, and is
+//! synced; a correct blob digest is not enough. It is shared by all images that have the layer or, if its
+//! contents depend on the lower layers, by those that also have the same lower layers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,13 +21,15 @@ use crate::layer::{LayerError, decompress, unpack};
 pub enum UnpackError {
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    #[error("the image lacks {0}; load it again, or let the agent fetch it from another member")]
+    #[error("the image is missing blob {0}; load it again, or let the agent fetch it from another node")]
     MissingBlob(Digest),
-    #[error("layer {0} was damaged on this machine's disk and is put aside; load the image again")]
+    #[error("layer {0} was corrupted on this node's disk and has been quarantined; load the image again")]
     DamagedBlob(Digest),
     #[error("layer {blob}: {source}")]
     Layer { blob: Digest, source: LayerError },
-    #[error("layer {blob} unpacks to {got}, its configuration says {diff_id}; the image was built wrongly")]
+    #[error(
+        "layer {blob} unpacks to {got}, but the image configuration declares {diff_id}; rebuild the image"
+    )]
     WrongDiffId { blob: Digest, diff_id: Digest, got: Digest },
     #[error("layer {blob}: cannot write it to the data directory: {source}; is the disk full?")]
     Store { blob: Digest, source: io::Error },

@@ -1,6 +1,5 @@
-//! A blob whose digest is known only once all of it is there.
-//!
-//! Decides the same as [`super::blob`]: it appears under its digest when its bytes are known to have that, and are on the disk.
+//! Uploads of blobs whose digest is known only at the end. As in [`super::blob`], the blob becomes visible
+//! only after it is verified and synced.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
-//! Images of awkward layers, mounted as the runtime does it, beside a plain model of the same archives applied in order.
-//! Needs root; each test has its own mount namespace and directory.
+//! Mounts images with unusual layers as the runtime does, and compares them with a simple model. Requires
+//! root; each test has its own mount namespace and directory.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking, its helpers as well")]
 

@@ -1,4 +1,4 @@
-//! A file system in memory that archives are applied to, one entry after the other.
+//! An in-memory filesystem model that applies archives entry by entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;

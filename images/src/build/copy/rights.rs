@@ -1,6 +1,4 @@
-//! What `--chown` and `--chmod` mean.
-//!
-//! Decides by the image's own users. Must not ask this machine's.
+//! Parses `--chown` and `--chmod`. Names are resolved with the image's user database, never the host's.
 
 use std::path::Path;
 
@@ -32,7 +30,7 @@ fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError>
         Some((fields.next()??, fields.next().flatten().unwrap_or(0)))
     });
     Ok(found
-        .ok_or(format!("the image has no {name} in {file}: add it before this step, or write a number"))?)
+        .ok_or(format!("the image has no {name} in {file}: add it before this step, or use a numeric ID"))?)
 }
 
 /// What chmod makes of a file's mode.

@@ -1,4 +1,4 @@
-//! The client beside a small registry that keeps what it is given, and breaks off the first upload in its middle.
+//! Tests of pushing to a small fake registry that interrupts the first upload.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -161,7 +161,7 @@ fn who_may_not_push_is_told_what_to_do() {
         let said = push(&[]).await;
         assert!(said.contains(&format!("'skein login 127.0.0.1:{port}' first")), "{said}");
         let said = push(&keys(port)[..1]).await;
-        assert!(said.contains("does not let the user"), "{said}");
+        assert!(said.contains("does not allow the logged-in user"), "{said}");
     });
 }
 
@@ -191,7 +191,7 @@ fn a_user_is_known_or_not() {
         let checks = async {
             check("secret").await.unwrap();
             let said = check("wrong").await.unwrap_err().to_string();
-            assert!(said.contains("refuses this user name and password"), "{said}");
+            assert!(said.contains("rejected the username and password"), "{said}");
         };
         tokio::select! {
             () = checks => {}

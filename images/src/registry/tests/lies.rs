@@ -1,4 +1,5 @@
-//! Registries that lie: each is found out, by name, within a moment, and leaves nothing.
+//! Tests with misbehaving registries: each fault is detected quickly, is named in the error, and leaves no
+//! files behind.
 
 use std::time::Duration;
 
@@ -105,12 +106,12 @@ fn a_lying_registry_is_found_out_and_leaves_nothing() {
     let long = head("Content-Length: 100000000\r\n");
     let chunked = head("Transfer-Encoding: chunked\r\n");
     for (said, words) in [
-        (blob(answer("200 OK", &other), close), "the bytes that came have the digest"),
-        (blob(answer("200 OK", &LAYER[1..]), close), "a blob ends too early"),
-        (blob(answer("200 OK", &[LAYER, b"more"].concat()), close), "is longer than the 33 bytes"),
-        (blob(head(""), endless), "is longer than the 33 bytes"),
-        (blob(long, endless), "is longer than the 33 bytes"),
-        (blob(chunked, trickle), "gave less than 65536 bytes"),
+        (blob(answer("200 OK", &other), close), "the received data has the digest"),
+        (blob(answer("200 OK", &LAYER[1..]), close), "a blob is truncated"),
+        (blob(answer("200 OK", &[LAYER, b"more"].concat()), close), "is larger than the 33 bytes"),
+        (blob(head(""), endless), "is larger than the 33 bytes"),
+        (blob(long, endless), "is larger than the 33 bytes"),
+        (blob(chunked, trickle), "received less than 65536 bytes"),
     ] {
         assert!(said.contains(words), "{said}");
     }
@@ -136,10 +137,10 @@ fn manifests_that_lie_are_refused() {
         Some((head, Then::Repeat(&[b' '; 65536], Duration::ZERO)))
     });
     for (said, words) in [
-        (manifest_is("a:1", itself), "another manifest than its index names"),
-        (manifest_is(&other, manifest()), "another manifest than the digest's"),
-        (manifest_is("a:1", b"<html>".to_vec()), "a manifest that is of no use"),
-        (endless, "longer than 4194304 bytes"),
+        (manifest_is("a:1", itself), "does not match the digest in the index"),
+        (manifest_is(&other, manifest()), "does not match the requested digest"),
+        (manifest_is("a:1", b"<html>".to_vec()), "an unusable manifest"),
+        (endless, "larger than 4194304 bytes"),
     ] {
         assert!(said.contains(words), "{said}");
     }
@@ -158,7 +159,7 @@ fn whoever_gives_tokens_may_talk_nonsense() {
     };
     for bytes in [b"<html>".as_slice(), b"[]", br#"{"token": 7}"#, br#"{"token": "a\r\nHost: b"}"#] {
         let said = token_is(bytes);
-        assert!(said.contains("/token gives no token"), "{said}");
+        assert!(said.contains("/token returned no token"), "{said}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Registries behind a proxy, whose names only the proxy knows.
+//! Tests with registries behind a proxy, whose names only the proxy can resolve.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ fn a_registry_is_asked_through_the_proxy_of_its_scheme() {
         assert!(request.contains("proxy-authorization: basic dxnlcjp3b3jk\r\n"), "{request}");
         let said = said.unwrap_err().to_string();
         let words = format!(
-            "https://r.test cannot be reached: through the proxy http://{}: ",
+            "https://r.test is unreachable: through the proxy http://{}: ",
             listener.local_addr().unwrap()
         );
         assert!(said.contains(&words) && !said.contains("word@"), "{said}");

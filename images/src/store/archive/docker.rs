@@ -1,7 +1,6 @@
-//! What `docker save` wrote before it wrote OCI layouts: `manifest.json` beside layers, and before that `repositories` alone.
-//!
-//! Decides which manifest such an image gets: always the same one for the same layers. Must not trust what a file says of others:
-//! digests and sizes are those of the bytes that came.
+//! The legacy `docker save` formats: `manifest.json` with layers, and the older `repositories` file. The same
+//! layers always produce the same manifest. Digests and sizes are computed from the data, not taken from the
+//! archive's metadata.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Archives as Docker has written them since 2013, and such that lack something.
+//! Tests with every Docker archive format since 2013, and with incomplete archives.
 
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
@@ -185,13 +185,13 @@ fn a_layout_without_full_names_has_those_of_its_manifest_json() {
 fn an_archive_that_lacks_something_is_refused_for_it() {
     let text = "neither index.json nor manifest.json";
     for (archive, words) in [
-        (docker().without("3/layer.tar"), "lacks the file \"3/layer.tar\""),
-        (docker().without("b.json"), "lacks the file \"b.json\""),
-        (docker().without("manifest.json"), "lacks the file"),
+        (docker().without("3/layer.tar"), "the file \"3/layer.tar\" is missing"),
+        (docker().without("b.json"), "the file \"b.json\" is missing"),
+        (docker().without("manifest.json"), "is incomplete: the file"),
         (docker().without("manifest.json").without("repositories"), text),
         (docker().without("manifest.json").file("manifest.json", "[{"), "manifest.json is not valid"),
-        (docker().without("3/layer.tar").link("3/layer.tar", "layer.tar"), "lacks the file"),
-        (docker().without("b.json").json("b.json", &config(&[])), "configuration names 0"),
+        (docker().without("3/layer.tar").link("3/layer.tar", "layer.tar"), "is incomplete: the file"),
+        (docker().without("b.json").json("b.json", &config(&[])), "configuration lists 0"),
     ] {
         let said = loaded(&archive.bytes(), None).map(|(_, images)| images).unwrap_err().to_string();
         assert!(said.contains(words), "{said}");

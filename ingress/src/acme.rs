@@ -1,6 +1,5 @@
-//! Certificates by ACME (RFC 8555) with the challenge HTTP-01: when one is due, and the talk with the authority.
-//!
-//! Must not keep anything: the agent stores accounts, proofs and certificates.
+//! ACME client (RFC 8555) with the HTTP-01 challenge, and the renewal schedule. The agent stores the
+//! accounts, challenge responses and certificates.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -92,7 +91,7 @@ impl Account {
             if authorization.status == AuthorizationStatus::Pending {
                 let mut challenge = authorization
                     .challenge(ChallengeType::Http01)
-                    .ok_or("the authority does not offer HTTP-01")?;
+                    .ok_or("the ACME server does not offer the HTTP-01 challenge")?;
                 publish(challenge.token.clone(), challenge.key_authorization().as_str().into()).await?;
                 challenge.set_ready().await?;
             }
@@ -105,13 +104,13 @@ impl Account {
                 if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref())
                 {
                     return Err(format!(
-                        "{} must lead to the Ingress's address, port 80: {problem}",
+                        "{} must resolve to the Ingress's address and be reachable on port 80: {problem}",
                         state.identifier()
                     )
                     .into());
                 }
             }
-            return Err(format!("the order is {:?}", status?).into());
+            return Err(format!("the ACME order has status {:?}", status?).into());
         }
         let key = order.finalize().await?;
         Ok(
@@ -151,9 +150,12 @@ impl HttpClient for Https {
             answer.await.map(BytesResponse::from).map_err(|error| {
                 let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
                 let cause = cause.unwrap_or(&error).to_string();
-                let advice =
-                    if cause.contains("certificate") { "; caBundle names the CA that signed it" } else { "" };
-                instant_acme::Error::Other(format!("{uri} does not answer: {cause}{advice}").into())
+                let advice = if cause.contains("certificate") {
+                    "; set caBundle to the CA that signed the server's certificate"
+                } else {
+                    ""
+                };
+                instant_acme::Error::Other(format!("the request to {uri} failed: {cause}{advice}").into())
             })
         })
     }

@@ -1,4 +1,4 @@
-//! A request's body on its way to a backend: streamed, counted, and ended where it is too large.
+//! Streams a request body to a backend, counting its bytes and enforcing the size limit.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

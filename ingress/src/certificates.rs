@@ -1,4 +1,4 @@
-//! Certificates out of Secrets, and which of them a client is shown.
+//! Loads TLS certificates from Secrets and selects one for each client.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -36,7 +36,7 @@ impl Certificates {
 
 pub fn content(secret: &Object, key: &str) -> Result<Vec<u8>, String> {
     let bytes = secret.0["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
-    bytes.ok_or_else(|| format!("it has no key {key:?}"))
+    bytes.ok_or_else(|| format!("the key {key:?} is missing"))
 }
 
 pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
@@ -46,9 +46,9 @@ pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
 fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let [chain, key] = [chain, key].map(|file| file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file));
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
-    let chain = chain.filter(|chain| !chain.is_empty()).ok_or("tls.crt holds no certificates in PEM")?;
+    let chain = chain.filter(|chain| !chain.is_empty()).ok_or("tls.crt contains no PEM certificates")?;
     let key =
-        PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key holds no key in PEM without a password")?;
+        PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key contains no unencrypted PEM private key")?;
     let key = default_provider().key_provider.load_private_key(key);
     let pair = CertifiedKey::new(
         chain,
@@ -56,7 +56,7 @@ fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     );
     match pair.keys_match() {
         Err(rustls::Error::InconsistentKeys(_)) => {
-            Err("tls.key is not the key of the first certificate in tls.crt".into())
+            Err("tls.key does not match the first certificate in tls.crt".into())
         }
         // What else is odd, such as version 1, is for clients to judge.
         _ => Ok(Arc::new(pair)),

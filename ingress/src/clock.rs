@@ -1,4 +1,4 @@
-//! The proxy's clocks and tasks: the only place of this crate where they come from.
+//! The only module of this crate that reads clocks and spawns tasks.
 
 #![expect(clippy::disallowed_methods, reason = "this is the module that reads clocks and starts tasks")]
 

@@ -1,6 +1,6 @@
-//! One request to the endpoints of its backend, in turn, until one answers.
+//! Forwards a request to a backend, trying its endpoints in turn.
 //!
-//! Decides what is tried again: whatever was not sent, and what has no body and may be done twice (RFC 9110, 9.2.2).
+//! A request is retried only if it was never sent, or if it is idempotent and has no body (RFC 9110, 9.2.2).
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -15,11 +15,12 @@ use crate::log::Entry;
 use crate::settings::Settings;
 use crate::upstream::{Dialer, Endpoint, IDLE, Lease};
 
-/// Endpoints that one request is offered to.
+/// The maximum number of endpoints that one request tries.
 const TRIES: usize = 5;
-/// How often a request that waits looks whether that is of any use.
+/// How often a waiting request checks whether it is still making progress.
 const LOOK: Duration = Duration::from_millis(250);
-/// No server closes a connection so soon after its last request: what cannot be sent twice does not meet a close.
+/// A request that cannot be retried reuses a connection only if it has been idle for less than this. No
+/// server closes one that soon.
 const FRESH: Duration = Duration::from_millis(900);
 
 /// The endpoints of a backend.
@@ -51,7 +52,8 @@ impl Pool {
             }
             entry.endpoint = Some(endpoint.name.clone());
             failure = StatusCode::BAD_GATEWAY;
-            // A kept connection that fails says nothing of its endpoint: a new one follows.
+            // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
+            // new one.
             let mut kept = endpoint.reuse(if may_repeat { IDLE } else { FRESH });
             for _ in 0..=usize::from(kept.is_some()) {
                 let mut lease = match kept.take() {
@@ -92,7 +94,7 @@ impl Pool {
     }
 }
 
-/// Gives up when `moved` has said the same for so long, or says none.
+/// Awaits `work`. Gives up if `progress_marker` returns the same value for `limit`, or returns `None`.
 async fn wait<F: Future>(
     mut work: Pin<&mut F>,
     limit: Duration,

@@ -1,7 +1,8 @@
-//! Where requests of HTTP/1 begin and end, read more strictly than hyper does (RFC 9112).
+//! Checks HTTP/1 request framing more strictly than hyper does (RFC 9112), to prevent request smuggling.
 //!
-//! hyper takes a bare line feed, and picks one of two lengths; a proxy in front of us may read these otherwise. From the first such byte
-//! on, hyper is handed zeros, which it answers with 400 and a close, in their turn.
+//! hyper accepts a bare line feed and picks one of two conflicting lengths, which a proxy in front of skein
+//! may interpret differently. From the first invalid byte on, hyper is given zeros, so it responds to that
+//! request with 400 and closes the connection.
 
 use std::io;
 use std::pin::Pin;

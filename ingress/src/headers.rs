@@ -1,6 +1,5 @@
-//! Which headers pass, and what a backend is told of the client.
-//!
-//! Decides that nothing which a client says of where it comes from is passed on as true.
+//! Filters headers and adds the forwarding headers. What a client claims about its own origin is never passed
+//! on as trusted.
 
 use std::net::IpAddr;
 use std::sync::Arc;

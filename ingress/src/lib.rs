@@ -1,7 +1,7 @@
-//! The way in: a proxy for HTTP that follows Ingresses, and its certificates by ACME.
+//! The Ingress controller's HTTP proxy and ACME client.
 //!
-//! [`Routes`] is made of Ingresses and Secrets, and decides where a request goes; [`Proxy`] carries it there. The crate must not know
-//! the store or the members: the agent hands in objects and endpoints.
+//! [`Routes`] is the routing table, built from Ingresses and Secrets, and [`Proxy`] forwards requests by it.
+//! The crate has no access to the store: the agent passes in objects and endpoints.
 
 pub mod acme;
 mod body;

@@ -1,6 +1,4 @@
-//! Clients' connections: taken, greeted, and read as HTTP/1 or HTTP/2.
-//!
-//! Decides how long a client may take. Must not look into requests.
+//! Accepts client connections, performs the TLS handshake, and serves HTTP/1 or HTTP/2 with client timeouts.
 
 use std::convert::Infallible;
 use std::io;

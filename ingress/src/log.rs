@@ -1,6 +1,5 @@
-//! The access log: a line for each request in the combined format, and behind it host, seconds, Ingress and endpoint.
-//!
-//! Decides that lines are lost rather than requests held up. Must not write files: the agent takes the lines.
+//! The access log: the combined log format, followed by host, duration, Ingress and endpoint. The agent
+//! writes the lines to a file; if it falls behind, lines are dropped so that requests are not delayed.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

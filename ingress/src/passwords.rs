@@ -1,6 +1,5 @@
-//! Basic authentication (RFC 7617) against what `htpasswd` writes.
-//!
-//! Decides who is let in. Hashes are slow by design: they are made beside the requests' threads, one at a time, and once for a password.
+//! Basic authentication (RFC 7617) against `htpasswd` files. Password hashes are slow by design, so they are
+//! computed off the request threads, one at a time, and only once per password.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -47,12 +46,14 @@ impl Users {
             match is_bcrypt || hash.starts_with("$apr1$") || hash.starts_with("{SHA}") {
                 true => Ok((name.into(), (hash.into(), OnceLock::new()))),
                 false => {
-                    Err("a line is not NAME:HASH with bcrypt, apr1 or SHA-1: 'htpasswd -nB NAME' makes one")
+                    Err("every line must be NAME:HASH with a bcrypt, apr1 or SHA-1 hash: generate one with 'htpasswd -nB NAME'")
                 }
             }
         });
         let realm = realm.replace(char::is_control, " ").replace('\\', r"\\").replace('"', "\\\"");
-        let challenge = format!("Basic realm=\"{realm}\"").parse().map_err(|_| "the realm is no text")?;
+        let challenge = format!("Basic realm=\"{realm}\"")
+            .parse()
+            .map_err(|_| "auth-realm contains invalid characters")?;
         Ok(Users { known: known.collect::<Result<_, _>>()?, challenge })
     }
 

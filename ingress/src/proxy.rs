@@ -1,6 +1,5 @@
-//! What becomes of a request: its route, the route's guards, the backend.
-//!
-//! Decides their order. A request keeps the table that it began with; a new table keeps the connections to endpoints that stay.
+//! Handles a request: routing, access checks, then the backend. A request keeps the routing table that it
+//! started with, and a new table keeps the connections to unchanged endpoints.
 
 mod answer;
 

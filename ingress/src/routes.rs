@@ -1,7 +1,7 @@
-//! The routing table: by host, matches in their order, each with settings and a backend.
+//! The routing table: for each host, an ordered list of path matches with their settings and backends.
 //!
-//! Decides which route a request takes, and that of two Ingresses that want the same the older one has it. Only [`Routes::add`] knows
-//! what an Ingress looks like.
+//! If two Ingresses claim the same host and path, the older one wins. Only [`Routes::add`] reads Ingress
+//! objects.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -16,56 +16,57 @@ use crate::certificates::{self, Certificates};
 use crate::settings::{Protocol, Secrets, Settings, has_patterns};
 use crate::target::{by_host, canonical};
 
-/// The memory that one regular expression may take.
+/// The memory limit of one compiled regular expression.
 const PATTERN_BYTES: usize = 1 << 20;
 const OPERATORS: [char; 11] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\', ')'];
 const NOT_IN_PATHS: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`');
 
-/// A port of a service.
+/// A port of a Service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Backend {
     pub namespace: String,
     pub service: String,
-    /// Its number or its name.
+    /// The port's number or name.
     pub port: String,
-    /// Where the Ingress says it.
+    /// The backend protocol, if the Ingress specifies one.
     pub protocol: Option<Protocol>,
 }
 
 enum Match {
     Exact,
-    /// Of whole segments.
+    /// Matches a prefix of whole path segments.
     Prefix,
-    /// Of characters.
+    /// Matches a prefix of characters.
     Beginning,
     Pattern(Regex),
 }
 
 pub struct Route {
-    /// `NAMESPACE/NAME` of its Ingress.
+    /// The `NAMESPACE/NAME` of the route's Ingress.
     pub owner: Arc<str>,
     path: String,
     by: Match,
-    /// With the backend's place in [`Routes::backends`]. None: it is faulty, and keeps its requests from other routes.
+    /// The settings and the backend's index in [`Routes::backends`]. `None` if the route is misconfigured; it
+    /// still matches, so that its requests do not fall through to another route.
     pub(crate) leads: Option<(Arc<Settings>, usize)>,
 }
 
 #[derive(Default)]
 pub struct Routes {
     paths: HashMap<String, Vec<Route>>,
-    /// For what no path matches.
+    /// Each host's default backend, for requests that match no path.
     defaults: HashMap<String, Route>,
     pub(crate) certificates: Certificates,
     pub backends: Vec<Backend>,
 }
 
 impl Routes {
-    /// Takes in the next younger Ingress. Answers what is wrong with it, for people.
+    /// Adds an Ingress and returns messages about its problems. Ingresses must be added oldest first.
     pub fn add(&mut self, ingress: &Object, secrets: &mut Secrets<'_>) -> Vec<String> {
         let mut faults = self.add_certificates(ingress, secrets);
         let settings = Settings::of(ingress, secrets)
-            .map_err(|why| faults.push(format!("It answers 503: {why}")))
+            .map_err(|why| faults.push(format!("The Ingress returns 503: {why}")))
             .ok()
             .map(Arc::new);
         let owner: Arc<str> = format!("{}/{}", ingress.namespace(), ingress.name()).into();
@@ -105,7 +106,7 @@ impl Routes {
         faults
     }
 
-    /// What is wrong with an Ingress whatever else there is.
+    /// The problems of an Ingress that do not depend on other objects.
     pub fn faults_of(mut ingress: Object) -> Vec<String> {
         ingress.set(&["spec", "tls"], Value::Null);
 
@@ -121,11 +122,11 @@ impl Routes {
                 let found = secret.and_then(|secret| {
                     certificates::of(&secret).map_err(|why| format!("Secret {name}: {why}"))
                 });
-                // One that is ordered has events of its own.
+                // A certificate ordered through ACME is reported by its own events.
                 let is_ordered = api::ingress::issuer(ingress).is_some();
                 found
                     .map_err(|why| {
-                        faults.extend((!is_ordered).then(|| format!("It has no certificate: {why}")))
+                        faults.extend((!is_ordered).then(|| format!("The Ingress has no certificate: {why}")))
                     })
                     .ok()
             });
@@ -149,7 +150,7 @@ impl Routes {
         faults: &mut Vec<String>,
     ) -> Option<(Arc<Settings>, usize)> {
         let Some(service) = said["service"]["name"].as_str() else {
-            faults.push("A backend that is a resource answers 503: name a service".into());
+            faults.push("Resource backends are not supported and return 503: use a service backend".into());
             return None;
         };
         let (settings, port) = (settings.clone()?, &said["service"]["port"]);
@@ -166,7 +167,7 @@ impl Routes {
         Some((settings, self.backends.len() - 1))
     }
 
-    /// For a canonical path.
+    /// Finds the route for a host and a normalized path.
     pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Route> {
         let found = by_host(&self.paths, host).flatten().find(|route| route.matches(path));
         found.or_else(|| by_host(&self.defaults, host).next())
@@ -201,7 +202,7 @@ impl Route {
                     Ok(pattern) => (text, Match::Pattern(pattern)),
                     Err(error) => {
                         let why = error.to_string().lines().last().unwrap_or("").replace("error: ", "");
-                        faults.push(format!("The path {text:?} answers 503: {why}"));
+                        faults.push(format!("The path {text:?} returns 503: {why}"));
                         leads = None;
                         (text[..at].trim_end_matches('.'), Match::Beginning)
                     }
@@ -211,7 +212,7 @@ impl Route {
         Route { owner, path: path.into(), by, leads }
     }
 
-    /// Exact paths first, then the longest.
+    /// The sort key: exact paths first, then longer paths.
     fn rank(&self) -> (bool, Reverse<usize>) {
         (!matches!(self.by, Match::Exact), Reverse(self.path.len()))
     }
@@ -227,7 +228,8 @@ impl Route {
         }
     }
 
-    /// The template with the groups of the path for `$1` to `$9`, and the query. None: that leads upwards.
+    /// Expands `$1` to `$9` in the template with the path's capture groups, and appends the query. Returns
+    /// `None` if the result would traverse to a parent directory.
     pub(crate) fn rewritten(&self, template: &str, uri: &hyper::Uri) -> Option<hyper::Uri> {
         let encoded = utf8_percent_encode(&canonical(uri.path())?, NOT_IN_PATHS).to_string();
         let groups = match &self.by {

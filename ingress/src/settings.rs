@@ -1,6 +1,5 @@
-//! What the annotations of an Ingress mean for its requests.
-//!
-//! Decides that an Ingress with one that cannot be read, or with a guard that we do not have, serves nobody rather than everybody.
+//! Parses an Ingress's annotations. An Ingress with an invalid annotation, or with an unsupported access
+//! restriction, fails closed.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -66,7 +65,9 @@ pub struct Settings {
 impl Settings {
     pub fn of(ingress: &Object, secrets: &mut Secrets<'_>) -> Result<Settings, String> {
         if let Some(name) = missing_guard(ingress) {
-            return Err(format!("{name} is not supported, and may be what keeps strangers out: remove it"));
+            return Err(format!(
+                "{name} is not supported, and ignoring it could bypass access control: remove it"
+            ));
         }
         let said = Said(ingress);
         let (read, send) = (said.seconds("proxy-read-timeout")?, said.seconds("proxy-send-timeout")?);
@@ -123,7 +124,10 @@ impl Said<'_> {
         form: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let read = |text| parse(text).ok_or_else(|| format!("{NGINX}{name} is {text:?}: write {form}"));
+        let read = |text| {
+            parse(text)
+                .ok_or_else(|| format!("{NGINX}{name} has the invalid value {text:?}: expected {form}"))
+        };
         self.text(name).map(read).transpose()
     }
 
@@ -145,7 +149,7 @@ impl Said<'_> {
 
     /// Those of IPv6 have no client here.
     fn ranges(&self, name: &str) -> Result<Option<Vec<Ipv4Net>>, String> {
-        self.read(name, "ranges such as 192.0.2.0/24,198.51.100.7", |text| {
+        self.read(name, "CIDR ranges such as 192.0.2.0/24,198.51.100.7", |text| {
             let ranges =
                 text.split(',').map(str::trim).filter(|range| !range.is_empty() && !range.contains(':'));
             ranges.map(|range| range.parse().ok().or_else(|| range.parse().ok().map(Ipv4Net::host))).collect()
@@ -156,7 +160,9 @@ impl Said<'_> {
         let kind = self.read("auth-type", "basic", |text| (text == "basic").then_some(()))?;
         let name = match (kind, self.text("auth-secret")) {
             (None, None) => return Ok(None),
-            (_, None) => return Err(format!("{NGINX}auth-secret is missing: name a Secret with the users")),
+            (_, None) => {
+                return Err(format!("{NGINX}auth-secret is missing: set it to a Secret that lists the users"));
+            }
             (_, Some(name)) => name.trim_start_matches(&format!("{}/", self.0.namespace())),
         };
         let secret = secrets(self.0.namespace(), name)?;

@@ -1,6 +1,5 @@
-//! Which host and path a request means.
-//!
-//! Decides that what a backend could read as another place than we do is refused, or matched as that place.
+//! Normalizes a request's host and path. A path that a backend could interpret differently is either rejected
+//! or routed by that interpretation.
 
 use std::borrow::Cow;
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! The proxy between real clients and backends, on loopback.
+//! Tests of the proxy with real clients and backends on loopback.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,6 +1,4 @@
-//! Endpoints, and the connections that are kept to them.
-//!
-//! Decides which connection a request gets. Must not decide which endpoint, or what follows a failure.
+//! Backend endpoints and their pools of keep-alive connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -191,7 +189,7 @@ impl Lease {
         &mut self,
         request: Request<Upload>,
     ) -> Result<Response<Incoming>, TrySendError<Request<Upload>>> {
-        match self.sender.as_mut().expect("it is there until the lease is dropped") {
+        match self.sender.as_mut().expect("the connection is present until the lease is dropped") {
             Sender::One(one) => one.try_send_request(request).await,
             Sender::Two(two) => (**two).clone().try_send_request(request).await,
         }

@@ -1,4 +1,4 @@
-//! An answer on its way to the client: a backend's, streamed, or a line of our own.
+//! Responses to the client: streamed from a backend, or a short message from the proxy itself.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -32,10 +32,10 @@ pub struct Download {
 
 pub fn own(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Response<Source> {
     let why = match status.as_u16() {
-        404 => ": no Ingress has this host and path",
-        502 => ": the service refused the connection, or broke it off",
-        503 => ": the service has no ready endpoint, or the Ingress has a fault",
-        504 => ": the service does not answer, or a NetworkPolicy keeps the proxy out",
+        404 => ": no Ingress matches this host and path",
+        502 => ": the service refused or closed the connection",
+        503 => ": the service has no ready endpoint, or the Ingress is misconfigured",
+        504 => ": the service did not respond, or a NetworkPolicy blocks the proxy",
         _ => "",
     };
     let mut response = Response::new(Source::Own(format!("{status}{why}\n").into()));
@@ -70,7 +70,7 @@ impl Body for Download {
                                 .as_mut()
                                 .poll(cx)
                         );
-                        return Poll::Ready(Some(Err("the backend is silent".into())));
+                        return Poll::Ready(Some(Err("the backend timed out".into())));
                     }
                 }
             }

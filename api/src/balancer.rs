@@ -1,6 +1,4 @@
-//! Addresses of LoadBalancer services: the pools that they come from, and who holds them.
-//!
-//! Decides how both are written. Must not choose an address or a holder.
+//! How address pools and the holders of LoadBalancer addresses are represented in objects.
 
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
-//! When a CronJob comes due: five fields as cron has them, or a name such as `@hourly`.
+//! CronJob schedules: five cron fields, or a name such as `@hourly`.
 //!
-//! Decides by the local time of a zone: a time that summer time skips does not come, one that it repeats comes twice, as in Kubernetes.
-//! Time zones are part of the binary, so that every machine thinks alike. It must not read a clock.
+//! Schedules use the local time of a zone. As in Kubernetes, a time that daylight saving skips never occurs,
+//! and a repeated time occurs twice. The time zone database is compiled in, so all nodes agree.
 
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -52,7 +52,7 @@ pub enum Misread {
         "expected 5 fields (minute, hour, day of month, month, day of week) or a name such as @hourly, found {0}"
     )]
     Count(usize),
-    #[error("there is no {0}: try @hourly, @daily, @weekly, @monthly, @yearly or @every 1h30m")]
+    #[error("unknown schedule {0}: use @hourly, @daily, @weekly, @monthly, @yearly or @every 1h30m")]
     Name(String),
     #[error("{field}: \"{text}\" is neither a value from {low} to {high} nor a range, step or list of them")]
     Value { field: &'static str, text: String, low: u32, high: u32 },
@@ -302,8 +302,8 @@ mod tests {
             ("*/0 * * * *", "minute"),
             ("+5 * * * *", "minute"),
             (", * * * *", "minute"),
-            ("@reboot", "there is no @reboot"),
-            ("@every soon", "there is no @every soon"),
+            ("@reboot", "unknown schedule @reboot"),
+            ("@every soon", "unknown schedule @every soon"),
         ] {
             let why = Schedule::parse(text).unwrap_err().to_string();
             assert!(why.contains(field), "{text}: {why}");

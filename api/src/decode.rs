@@ -1,7 +1,5 @@
-//! Strict decoding: a document against the schema.
-//!
-//! Decides which fields are unknown and which values have the wrong type, by path. It must not judge values
-//! ([`crate::validate`]) or add any ([`crate::defaults`]).
+//! Strict decoding: reports a document's unknown fields and type errors, by path. Values are checked in
+//! [`crate::validate`] and defaulted in [`crate::defaults`].
 
 use base64::engine::general_purpose::STANDARD;
 use base64::{DecodeError, Engine};

@@ -1,7 +1,5 @@
-//! Defaults: what a document says without saying it.
-//!
-//! Decides the value of absent fields: constants from the schema, and the few that depend on other fields. It must not
-//! change a value that is there.
+//! Fills in absent fields, with constants from the schema and a few defaults that depend on other fields.
+//! Existing values are never changed.
 
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,4 @@
-//! Discovery documents, made from the table of kinds.
-//!
-//! Decides their form. It must not name a kind.
+//! API discovery documents, generated from the table of kinds.
 
 use serde_json::{Value, json};
 

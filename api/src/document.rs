@@ -1,6 +1,5 @@
-//! Documents as they come in: JSON, YAML or protobuf, with what is lost when they become values.
-//!
-//! Decides that numbers are finite, and which keys are repeated. It must not know any schema ([`crate::decode`]).
+//! Parses JSON, YAML and protobuf request bodies into values, rejecting non-finite numbers and recording
+//! duplicate keys. Schema checks are in [`crate::decode`].
 
 pub mod yaml;
 
@@ -125,7 +124,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
         match value.is_finite() {
             true => Ok(value.into()),
-            false => Err(E::custom(format!("{value} is no number that JSON has: write a finite one"))),
+            false => Err(E::custom(format!("{value} cannot be represented in JSON: use a finite number"))),
         }
     }
 
@@ -184,7 +183,7 @@ mod tests {
         for number in [".nan", ".inf", "-.inf", "[.NaN]"] {
             let text = format!("spec:\n  replicas: {number}\n");
             let error = Document::from_body("application/yaml", text.as_bytes()).unwrap_err();
-            assert!(error.to_string().contains("is no number that JSON has"), "{error}");
+            assert!(error.to_string().contains("cannot be represented in JSON"), "{error}");
         }
         assert!(Document::from_json(b"{\"a\": 1e999}").is_err() && Document::from_json(b"{} {}").is_err());
     }

@@ -1,6 +1,4 @@
-//! Ages as kubectl prints them: `12s`, `3m5s`, `4h`, `2d`.
-//!
-//! Decides the wording only; the two times are handed in.
+//! Formats ages as kubectl does: `12s`, `3m5s`, `4h`, `2d`.
 
 use jiff::Timestamp;
 

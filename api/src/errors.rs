@@ -1,6 +1,4 @@
-//! The errors of the API, and their form on the wire: a Kubernetes `Status` document.
-//!
-//! Decides code, reason and wording for each case. It must not decide *whether* something is an error.
+//! API errors, with their code, reason and message, and their encoding as a Kubernetes `Status`.
 
 use serde_json::{Value, json};
 
@@ -91,7 +89,7 @@ pub enum ApiError {
     Unavailable(String),
     /// The agent of this machine is not far enough yet to answer: nothing was done.
     #[error(
-        "the agent of this machine is starting: try again in a moment. If that lasts, its log says why: 'journalctl -u skein'"
+        "the agent on this node is starting: try again in a moment. If this persists, check its log: 'journalctl -u skein'"
     )]
     Starting,
     /// The write may or may not have happened.

@@ -1,6 +1,4 @@
-//! The status that a pod begins with, whoever makes it.
-//!
-//! Decides its quality of service class, and that one with gates says what it waits for. Must not look at nodes.
+//! The initial status of a new pod: its QoS class, and a condition if it has scheduling gates.
 
 use serde_json::{Value, json};
 

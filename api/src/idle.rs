@@ -1,6 +1,5 @@
-//! Fields that this release takes and does not act upon, or that keep a pod from starting: whoever sets one is told.
-//!
-//! Decides which of a document's fields these are, by the flags `idle` and `barred` of the schema. It must not refuse anything.
+//! Warnings for fields that this release accepts but ignores (schema flag `idle`), or that prevent a pod from
+//! starting (`barred`). They never cause a request to be rejected.
 
 use serde_json::Value;
 
@@ -10,7 +9,7 @@ use crate::schema::{Field, Schema, Shape};
 /// What whoever makes an object is told: that nothing acts upon its kind, or upon some of its fields.
 pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
     match kind.idle {
-        true => vec![format!("{} is stored and shown, but this release does not act upon it", kind.kind)],
+        true => vec![format!("{} is stored but has no effect in this release", kind.kind)],
         false => warnings(kind.type_name, document),
     }
 }
@@ -40,7 +39,7 @@ fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
                 match &field.idle {
                     Some(usual) if asks(field, usual, value) => told.push(match field.barred {
                         true => format!("{path} is not supported in this release: the pod cannot start"),
-                        false => format!("{path} has no effect: this release does not act upon it"),
+                        false => format!("{path} has no effect: this release ignores it"),
                     }),
                     Some(_) => {}
                     None => look(&field.shape, value, path, told),

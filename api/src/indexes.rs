@@ -1,6 +1,5 @@
-//! Sets of completion indexes, and how Jobs spell them: `0,2-5,7`.
-//!
-//! Decides which numbers a text means. It keeps ranges, so that a text costs what it is long, not what it covers.
+//! Sets of Job completion indexes, written as `0,2-5,7`. They are stored as ranges, so memory use depends on
+//! the length of the text and not on the number of indexes.
 
 use std::collections::BTreeMap;
 use std::fmt;

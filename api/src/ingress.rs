@@ -1,6 +1,5 @@
-//! Which Ingresses are ours, and which of their annotations are acted upon.
-//!
-//! Decides both for the API server, the controller and the proxy alike. What an annotation means is the proxy's.
+//! Which Ingresses skein serves and which annotations it supports, shared by the API server, the controller
+//! and the proxy. The proxy interprets the annotations.
 
 use crate::Object;
 
@@ -81,5 +80,5 @@ pub fn missing_guard(ingress: &Object) -> Option<&str> {
 /// For whoever writes it. Of guards the proxy tells.
 pub fn warnings(ingress: &Object) -> Vec<String> {
     let harmless = idle(ingress).filter(|said| !is_guard(said));
-    harmless.map(|(name, _)| format!("{name} has no effect: this release does not act upon it")).collect()
+    harmless.map(|(name, _)| format!("{name} has no effect: this release ignores it")).collect()
 }

@@ -1,6 +1,5 @@
-//! Storage keys of objects: `o/GROUP/PLURAL/NAMESPACE/NAME`, the group `core` for the empty one.
-//!
-//! Decides the layout of the key space for objects. It must not be bypassed: no other module spells a key of an object.
+//! Storage keys of objects: `o/GROUP/PLURAL/NAMESPACE/NAME`, with `core` for the empty group. No other module
+//! may build these keys.
 
 use crate::kinds::{KINDS, Kind};
 

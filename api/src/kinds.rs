@@ -1,7 +1,8 @@
-//! The table of kinds: one row for each kind that the API serves.
+//! The table of the kinds that the API serves: names, scope, subresources, and the functions that validate
+//! and print each kind.
 //!
-//! Decides names, scope, subresources and which functions validate and print a kind. Adding a kind is a row in `rows`, its types in
-//! `api/schema`, and its controller; it must never take a new branch in the API server.
+//! A new kind needs a row in `rows`, its types in `api/schema`, and a controller, but never a special case in
+//! the API server.
 
 mod rows;
 

@@ -1,8 +1,7 @@
-//! The kinds that skein serves: their schema, defaults, validation, selectors, patches, tables, discovery documents
-//! and manifests.
+//! The kinds that skein serves: their schema, defaults, validation, selectors, patches, tables, discovery
+//! documents and manifests.
 //!
-//! Decides what a well-formed object is and how it is shown. It must not do IO, read a clock or draw randomness:
-//! callers hand those in.
+//! The crate does no I/O. Callers pass in the time and randomness.
 
 pub mod balancer;
 pub mod containers;

@@ -1,7 +1,4 @@
-//! Manifests: YAML or JSON files with one or many objects, as editors and tools save them.
-//!
-//! Decides how a file's bytes become objects, and what is no object. It must not check them against a schema; the server does
-//! that.
+//! Parses manifests: YAML or JSON files with one or more objects. The server checks them against the schema.
 
 pub mod fuzzing;
 
@@ -41,11 +38,11 @@ pub struct Manifest {
 /// A file, or one document of it, holds no object.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ManifestError {
-    #[error("line {line}: these bytes are no text in UTF-8: save the file as UTF-8")]
+    #[error("line {line}: invalid UTF-8: save the file as UTF-8")]
     Encoding { line: usize },
     #[error("document {document}, {cause}")]
     Syntax { document: usize, cause: YamlError },
-    #[error("{place}: this is {found}, where an object is wanted: {advice}")]
+    #[error("{place}: expected an object, found {found}: {advice}")]
     NoObject { place: Place, found: &'static str, advice: &'static str },
     #[error("{place}: {field} is {state}: every object needs apiVersion, kind and metadata.name")]
     Field { place: Place, field: &'static str, state: &'static str },
@@ -130,7 +127,7 @@ fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
     let found = match value {
         Value::Object(_) => None,
         Value::Array(_) => {
-            let advice = "write each object as a document of its own with '---' between them, or all of them as items of kind: List";
+            let advice = "separate the objects with '---', or make them the items of a kind: List";
             Some(("a list", advice))
         }
         Value::Null => Some(("nothing", "remove the empty item")),
@@ -148,13 +145,15 @@ fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
     for (field, pointer, needed) in fields {
         let state = match value.pointer(pointer) {
             None if field == "metadata.name" && value.pointer("/metadata/generateName").is_some() => {
-                "missing, and generateName would make another object each time"
+                "missing, and generateName would create a new object each time"
             }
             None => "missing",
             Some(Value::Null) => "empty",
             Some(Value::String(text)) if text.is_empty() => "empty",
             Some(Value::String(_)) => continue,
-            Some(_) => return Err(ManifestError::Field { place, field, state: "no text, put it in quotes" }),
+            Some(_) => {
+                return Err(ManifestError::Field { place, field, state: "not a string (put it in quotes)" });
+            }
         };
         if needed {
             return Err(ManifestError::Field { place, field, state });

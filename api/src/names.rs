@@ -1,6 +1,4 @@
-//! Names: what a name may look like, and making one from `generateName`.
-//!
-//! Decides by RFC 1123 and RFC 1035 as Kubernetes applies them. It must not draw randomness: it is handed in.
+//! Validates names by RFC 1123 and RFC 1035 as Kubernetes does, and builds names from `generateName`.
 
 /// Characters of generated suffixes: no vowels, no digits that read like letters.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";

@@ -1,6 +1,5 @@
-//! Networks: their ranges, and each machine's block of them.
-//!
-//! Decides how a range is shared out, so that every machine computes the same without asking. Must not choose ranges.
+//! Networks and the division of their address range into per-node blocks, which every node computes
+//! independently with the same result.
 
 use std::net::Ipv4Addr;
 
@@ -72,7 +71,8 @@ pub fn block_size(cidr: Ipv4Net, machines: u32) -> u8 {
 }
 
 /// What [`is_name`] wants.
-pub const NAME: &str = "must be letters, digits, '-' and '_', at most 63 between two dots and 120 in all";
+pub const NAME: &str =
+    "must consist of letters, digits, '-' and '_', with at most 63 characters between dots and 120 in total";
 
 /// Whether a network, or a container in one, may be called so: docker's names, as far as DNS carries them.
 pub fn is_name(name: &str) -> bool {

@@ -1,6 +1,5 @@
-//! An object as a JSON document with accessors for the metadata that every kind has.
-//!
-//! Decides nothing; it must not check or default anything (see [`crate::decode`], [`crate::defaults`], [`crate::validate`]).
+//! An object as a JSON document, with accessors for the common metadata. See [`crate::decode`],
+//! [`crate::defaults`] and [`crate::validate`] for checks and defaults.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -137,7 +136,7 @@ fn root(value: &mut Value) -> &mut Map<String, Value> {
     }
     match value {
         Value::Object(map) => map,
-        _ => unreachable!("made an object above"),
+        _ => unreachable!("converted to an object above"),
     }
 }
 

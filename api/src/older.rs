@@ -1,6 +1,5 @@
-//! HorizontalPodAutoscalers as autoscaling/v1 has them, which knows the use of processors only.
-//!
-//! Decides what a document of one version is in the other. What the older one cannot say stays as it was.
+//! Converts HorizontalPodAutoscalers to and from autoscaling/v1, which supports only CPU utilization. Fields
+//! that v1 cannot express are preserved.
 
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,4 @@
-//! OpenAPI documents, made from the table of kinds and the schema table.
-//!
-//! Decides how types are described. It must not name a kind.
+//! OpenAPI documents, generated from the table of kinds and the schema.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -97,7 +95,7 @@ fn describe(type_name: &str, schemas: &mut Map<String, Value>) {
 fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
     let mut property = shape(&field.shape, schemas);
     if field.idle.is_some() {
-        property["description"] = json!("This release does not act upon it.");
+        property["description"] = json!("This release ignores this field.");
     }
     if let Some(default) = &field.default {
         property["default"] = default.clone();

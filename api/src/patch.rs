@@ -1,6 +1,4 @@
-//! Patches: JSON patch, merge patch and strategic merge patch.
-//!
-//! Decides what a patch makes of a document. It must not validate the result or judge who may change what.
+//! Applies JSON patches, merge patches and strategic merge patches. The caller validates the result.
 
 pub(crate) mod strategic;
 pub mod three_way;
@@ -48,7 +46,7 @@ pub fn apply(
     match format {
         PatchFormat::Json => {
             let operations = json_patch::Patch::deserialize(patch)
-                .map_err(|error| ApiError::BadRequest(format!("the patch is no JSON patch: {error}")))?;
+                .map_err(|error| ApiError::BadRequest(format!("invalid JSON patch: {error}")))?;
             json_patch::patch(document, &operations).map_err(|error| ApiError::Invalid {
                 kind: kind.kind.into(),
                 group: kind.group.into(),

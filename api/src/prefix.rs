@@ -1,4 +1,4 @@
-//! Ranges of IPv4 addresses, written as 10.42.0.0/16. Decides nothing.
+//! IPv4 CIDR ranges, such as 10.42.0.0/16.
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -1,7 +1,6 @@
-//! Bodies in protobuf, as `kubectl create` sends them: read into the document that JSON would have brought.
-//!
-//! Decides by the numbers in [`crate::schema`] which field is which. It must not know single kinds, nor judge what it has read
-//! ([`crate::decode`]). What is beyond the schema is skipped, as Kubernetes does with the fields of newer clients.
+//! Decodes protobuf request bodies, as sent by `kubectl create`, into the equivalent JSON document, using the
+//! field numbers in [`crate::schema`]. Unknown fields are skipped, as in Kubernetes. [`crate::decode`] checks
+//! the result.
 
 pub mod fuzzing;
 mod wire;
@@ -29,14 +28,17 @@ pub struct ProtobufError {
 /// The document in a request's body: the magic bytes, then a message with `apiVersion` and `kind` (1) and the object itself (2).
 pub fn decode(bytes: &[u8]) -> Result<Value, ProtobufError> {
     let Some(envelope) = bytes.strip_prefix(MAGIC) else {
-        return Err(ProtobufError { at: 0, problem: "it does not begin with \"k8s\" and a zero".into() });
+        return Err(ProtobufError {
+            at: 0,
+            problem: "the body does not start with \"k8s\" and a zero byte".into(),
+        });
     };
     let envelope = Part::whole(envelope, MAGIC.len());
     let named = envelope.field(1)?;
     let (version, name) = (named.field(1)?.text()?, named.field(2)?.text()?);
     let Some(kind) = type_of(version, name) else {
         return Err(
-            named.error(format!("{name:?} of version {version:?} is not known in protobuf: send JSON"))
+            named.error(format!("{name:?} of version {version:?} is not supported in protobuf: send JSON"))
         );
     };
     let mut document = Map::new();
@@ -112,7 +114,7 @@ fn read(shape: &Shape, part: Part<'_>, earlier: Option<Value>) -> Result<Value, 
         Shape::Any => {
             let raw = part.field(1)?;
             let document = Document::from_json(raw.bytes()?);
-            document.map_err(|error| raw.error(format!("this is not valid JSON: {error}")))?.value
+            document.map_err(|error| raw.error(format!("invalid JSON: {error}")))?.value
         }
         Shape::List(item) => {
             let mut items = if let Some(Value::Array(items)) = earlier { items } else { Vec::new() };

@@ -1,6 +1,4 @@
-//! Quantities: `500m`, `64Mi`, `1e3` (Kubernetes API reference, "Quantity").
-//!
-//! Decides their numeric value in thousandths. It must not know which resource is meant.
+//! Parses Kubernetes quantities, such as `500m`, `64Mi` and `1e3`, into thousandths.
 
 use std::fmt;
 

@@ -1,7 +1,5 @@
-//! Names of images: `[REGISTRY/]PATH[:TAG][@DIGEST]`.
-//!
-//! Decides by the reference grammar of the distribution project, which Docker, containerd and Kubernetes share, and completes
-//! short names as they do. It must not know which images there are.
+//! Image references: `[REGISTRY/]PATH[:TAG][@DIGEST]`. The grammar and the expansion of short names are those
+//! of Docker, containerd and Kubernetes.
 
 use std::fmt;
 
@@ -24,23 +22,23 @@ pub struct Reference {
 /// Which part of a name is wrong, and what it may be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReferenceError {
-    #[error("it is empty; one is for example team/app:1.2")]
+    #[error("the name is empty; use a name such as team/app:1.2")]
     Empty,
-    #[error("its registry {0} must be a host name or an address, with a port or without")]
+    #[error("the registry {0} must be a host name or an IP address, with an optional port")]
     Registry(String),
     #[error(
-        "its part {0} must be of lower case letters and digits, with one '.', one or two '_' or any number of '-' between them"
+        "the path component {0} must consist of lowercase letters and digits, separated by one '.', one or two '_' or any number of '-'"
     )]
     Path(String),
-    #[error("its part before the tag has {0} characters, and may have {NAME_MAX}")]
+    #[error("the repository name has {0} characters; the limit is {NAME_MAX}")]
     Long(usize),
-    #[error("64 hexadecimal digits would be taken for an image's id")]
+    #[error("a name of 64 hexadecimal digits would be mistaken for an image ID")]
     Id,
     #[error(
-        "its tag {0} must be of 1 to {TAG_MAX} letters, digits, '_', '.' and '-', and must not begin with '.' or '-'"
+        "the tag {0} must consist of 1 to {TAG_MAX} letters, digits, '_', '.' and '-', and must not start with '.' or '-'"
     )]
     Tag(String),
-    #[error("its digest {0} must be sha256: and 64 lower case hexadecimal digits")]
+    #[error("the digest {0} must be sha256: followed by 64 lowercase hexadecimal digits")]
     Digest(String),
 }
 
@@ -195,18 +193,18 @@ mod tests {
     #[test]
     fn a_bad_name_is_refused_for_the_part_that_is_wrong() {
         for (name, words) in [
-            ("", "it is empty"),
-            (":1", "it is empty"),
-            ("Big Name:1", "part \"Big Name\""),
-            ("Nginx", "part \"Nginx\""),
+            ("", "the name is empty"),
+            (":1", "the name is empty"),
+            ("Big Name:1", "path component \"Big Name\""),
+            ("Nginx", "path component \"Nginx\""),
             ("../../etc/passwd:1", "registry \"..\""),
-            ("a/../b", "part \"..\""),
-            ("a//b", "part \"\""),
-            ("/a", "part \"\""),
-            ("a/", "part \"\""),
-            ("a___b", "part \"a___b\""),
-            ("a..b", "part \"a..b\""),
-            ("-a", "part \"-a\""),
+            ("a/../b", "path component \"..\""),
+            ("a//b", "path component \"\""),
+            ("/a", "path component \"\""),
+            ("a/", "path component \"\""),
+            ("a___b", "path component \"a___b\""),
+            ("a..b", "path component \"a..b\""),
+            ("-a", "path component \"-a\""),
             ("http://host/a", "registry \"http:\""),
             ("host:x/a", "registry \"host:x\""),
             ("-.io/a", "registry \"-.io\""),

@@ -1,7 +1,5 @@
-//! The schema table: every type that a stored object is made of, with the flags that drive decoding, defaults and patches.
-//!
-//! Decides nothing by itself: it is data, parsed once from the files in `api/schema` that are compiled in.
-//! It must not know single kinds; those are rows in [`crate::kinds`].
+//! The schema of all stored types, with the flags that control decoding, defaults and patches. It is parsed
+//! once from the compiled-in files in `api/schema`. The kinds are listed in [`crate::kinds`].
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -165,7 +163,7 @@ fn parse_field(line: &str) -> Result<Field, String> {
     };
     for flag in words {
         if let Some(number) = flag.strip_prefix('#') {
-            field.number = Some(parse_number(number).ok_or_else(|| format!("{flag} is no number"))?);
+            field.number = Some(parse_number(number).ok_or_else(|| format!("{flag} is not a number"))?);
             continue;
         }
         match flag.split_once('=') {

@@ -1,6 +1,4 @@
-//! Label and field selectors.
-//!
-//! Decides whether an object matches. It must not decide who may ask.
+//! Parses and matches label and field selectors.
 
 use serde_json::{Map, Value};
 

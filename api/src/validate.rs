@@ -1,7 +1,5 @@
-//! Validation: whether a well-typed, defaulted document makes sense.
-//!
-//! Decides by field, with paths, all mistakes at once. It must not look at other objects; what admission reads elsewhere
-//! (namespace, addresses in use) is the API server's.
+//! Validates a decoded and defaulted object, and reports all errors at once with their field paths. Checks
+//! that need other objects belong to the API server's admission.
 
 mod container;
 pub mod cron_job;

@@ -1,7 +1,5 @@
-//! YAML as Kubernetes' own tools read it: version 1.1's words and numbers, merge keys, many documents; and JSON.
-//!
-//! Decides what a text's documents are, and how a document is written so that every reader reads the same. It must not
-//! know any schema.
+//! Reads and writes YAML as the Kubernetes tools do: YAML 1.1 booleans and numbers, merge keys, multiple
+//! documents, and JSON.
 
 mod scalar;
 mod write;
@@ -120,12 +118,12 @@ impl<'a> Reader<'a> {
 
     /// The next event of a collection, which cannot end here.
     fn inside(&mut self, span: &Span) -> Result<Next<'a>, YamlError> {
-        self.next()?.ok_or_else(|| refused(span, "what begins here has no end"))
+        self.next()?.ok_or_else(|| refused(span, "the value that starts here is not terminated"))
     }
 
     fn value(&mut self, (event, span): Next<'a>) -> Result<Value, YamlError> {
         if self.path.len() > DEEPEST {
-            return Err(refused(&span, "this is nested too deeply"));
+            return Err(refused(&span, "the document is nested too deeply"));
         }
         let (value, anchor) = match event {
             Event::Alias { anchor_id, .. } => return self.copy(anchor_id, &span),
@@ -143,12 +141,14 @@ impl<'a> Reader<'a> {
     }
 
     fn copy(&mut self, anchor: usize, span: &Span) -> Result<Value, YamlError> {
-        let value =
-            self.anchors.get(&anchor).ok_or_else(|| refused(span, "this alias is part of what it names"))?;
+        let value = self
+            .anchors
+            .get(&anchor)
+            .ok_or_else(|| refused(span, "this alias refers to a value that contains it"))?;
         let (bytes, depth) = measure(value);
         self.copied += bytes;
         if self.copied > COPIES || self.path.len() + depth > DEEPEST {
-            return Err(refused(span, "the aliases up to here make far more than what is written"));
+            return Err(refused(span, "the document contains excessive aliasing"));
         }
         Ok(value.clone())
     }
@@ -208,17 +208,17 @@ fn explained(text: &str, line: usize, message: String) -> YamlError {
     };
     // The parser may stop a line before or behind the tab.
     if let Some(line) = [line, line + 1, line.saturating_sub(1)].into_iter().find(indented) {
-        return YamlError { line, message: "a tab indents this line: YAML wants spaces".into() };
+        return YamlError { line, message: "this line is indented with a tab: YAML requires spaces".into() };
     }
     let near = format!("{}\n{}", at(line), at(line.saturating_sub(1)));
     let advice = if near.contains("{{") {
-        " (this looks like a template: let its tool fill it in, and apply what comes out)"
+        " (this looks like a template: render it first, and apply the output)"
     } else if near.contains("```") {
-        " (lines with ``` are Markdown's: remove them)"
+        " (lines with ``` are Markdown code fences: remove them)"
     } else if near.contains('\u{a0}') {
-        " (a no-break space stands here: YAML wants plain ones)"
+        " (this line contains a no-break space: replace it with a normal space)"
     } else if ["anchor", "`@", "``", "`%"].iter().any(|cause| message.contains(cause)) {
-        " (a text that begins with one of * & @ ` % wants quotes)"
+        " (a string that starts with one of * & @ ` % must be quoted)"
     } else {
         ""
     };
@@ -257,7 +257,9 @@ fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), &'static str> 
         one => vec![one],
     };
     for source in sources {
-        let Value::Object(entries) = source else { return Err("'<<' takes over a map, or a list of maps") };
+        let Value::Object(entries) = source else {
+            return Err("the merge key '<<' requires a map or a list of maps");
+        };
         map.extend(entries);
     }
     Ok(())
@@ -267,8 +269,8 @@ fn key(value: Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text),
         Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
-        Value::Null => Err("a key is missing here, or is null: put it in quotes"),
-        _ => Err("a key is a list or a map: a text in curly braces wants quotes"),
+        Value::Null => Err("a key is missing or null: put it in quotes"),
+        _ => Err("a key cannot be a list or a map: a string in curly braces must be quoted"),
     }
 }
 

@@ -1,6 +1,4 @@
-//! The rows themselves, core group first, each group in one piece.
-//!
-//! Decides nothing: it is data.
+//! The rows of the table of kinds, by API group, core group first.
 
 mod skein;
 

@@ -1,6 +1,4 @@
-//! A door for the fuzzer to manifests: what people write.
-//!
-//! Decides what a decoder owes: no panic, and what it takes it gives back. Must not be used by a running agent.
+//! Fuzz target for manifests: no input may cause a panic, and accepted input must survive a round trip.
 
 use crate::document::yaml;
 use crate::manifest;

@@ -1,4 +1,4 @@
-//! Files as editors and tools save them.
+//! Tests with manifest files as various editors and tools save them.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn files_are_read_as_editors_save_them() {
         assert_eq!(found[0].as_ref().unwrap().value["data"]["k"], "é", "{bytes:?}");
     }
     let latin: Vec<u8> = MAP.chars().map(|c| c as u8).collect();
-    assert_eq!(names(latin), ["line 6: these bytes are no text in UTF-8: save the file as UTF-8"]);
+    assert_eq!(names(latin), ["line 6: invalid UTF-8: save the file as UTF-8"]);
 }
 
 #[test]
@@ -76,14 +76,14 @@ fn what_is_no_object_is_named_and_the_others_are_read() {
     for (from, to, wanted) in [
         ("name: a", "name:", "metadata.name is empty"),
         ("name: a", "name: ''", "metadata.name is empty"),
-        ("name: a", "name: 5", "metadata.name is no text, put it in quotes"),
-        ("name: a", "name: on", "metadata.name is no text, put it in quotes"),
-        ("name: a", "generateName: a", "generateName would make another object each time"),
-        ("name: a", "{name: a, namespace: 7}", "metadata.namespace is no text"),
+        ("name: a", "name: 5", "metadata.name is not a string (put it in quotes)"),
+        ("name: a", "name: on", "metadata.name is not a string (put it in quotes)"),
+        ("name: a", "generateName: a", "generateName would create a new object each time"),
+        ("name: a", "{name: a, namespace: 7}", "metadata.namespace is not a string"),
         ("kind: ConfigMap", "kind:", "kind is empty"),
-        (MAP, "[{apiVersion: v1}]", "this is a list"),
-        (MAP, "hello", "this is a single value"),
-        (MAP, "{kind: List, items: [~]}", "items[0]: this is nothing"),
+        (MAP, "[{apiVersion: v1}]", "expected an object, found a list"),
+        (MAP, "hello", "expected an object, found a single value"),
+        (MAP, "{kind: List, items: [~]}", "items[0]: expected an object, found nothing"),
     ] {
         let said = error(&MAP.replace(from, to));
         assert!(said.contains(wanted), "{to}: {said}");

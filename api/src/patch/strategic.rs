@@ -1,8 +1,8 @@
-//! Strategic merge patch (Kubernetes API conventions): like a merge patch, but lists whose elements have a key merge element by element.
+//! Strategic merge patch (Kubernetes API conventions): like a merge patch, but lists with a merge key are
+//! merged element by element, according to the schema's `patch=` and `key=` flags.
 //!
-//! Decides by the `patch=` and `key=` flags of the schema. It must not know single kinds.
-//!
-//! Directives: `$patch: replace | delete | merge` in a map, `$setElementOrder/FIELD`, `$deleteFromPrimitiveList/FIELD`, `$retainKeys`.
+//! Supported directives: `$patch: replace | delete | merge` in a map, `$setElementOrder/FIELD`,
+//! `$deleteFromPrimitiveList/FIELD` and `$retainKeys`.
 
 use serde_json::{Map, Value};
 

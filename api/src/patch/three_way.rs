@@ -1,7 +1,6 @@
-//! The patch that turns what was applied last into what is applied now, leaving everybody else's fields alone.
-//!
-//! Decides like `kubectl apply`: what the new document says is set, what only the last one said is deleted. The result is a strategic
-//! merge patch. It must not look at the live object's fields: the server merges.
+//! Computes the strategic merge patch from the last applied document to the new one, like `kubectl apply`.
+//! Fields in the new document are set, fields only in the old one are deleted, and all others are left alone.
+//! The server merges the patch into the live object.
 
 use serde_json::{Map, Value, json};
 

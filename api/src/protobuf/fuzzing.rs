@@ -1,6 +1,4 @@
-//! A door for the fuzzer to bodies in protobuf.
-//!
-//! Decides what the decoder owes: no panic, and only what the schema has. Must not be used by a running agent.
+//! Fuzz target for protobuf bodies: no input may cause a panic or produce a field outside the schema.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -42,12 +40,12 @@ fn check(bytes: &[u8]) -> Result<bool, String> {
     let Ok(value) = super::decode(bytes) else { return Ok(false) };
     let text = value.to_string();
     if serde_json::from_str::<Value>(&text).ok().as_ref() != Some(&value) {
-        return Err(format!("{text} is read as something else"));
+        return Err(format!("{text} decodes to a different document"));
     }
     let kind = Kind::of(value["apiVersion"].as_str().unwrap_or(""), value["kind"].as_str().unwrap_or(""));
     let unknown = kind.map(|kind| decode::decode(kind.type_name, &mut value.clone()).unknown);
     match unknown.filter(|fields| !fields.is_empty()) {
-        Some(fields) => Err(format!("{text} has fields that the schema has not: {fields:?}")),
+        Some(fields) => Err(format!("{text} has fields that are not in the schema: {fields:?}")),
         None => Ok(true),
     }
 }

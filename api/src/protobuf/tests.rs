@@ -1,4 +1,4 @@
-//! Bytes as kubectl sends them, and broken ones.
+//! Tests with protobuf bodies recorded from kubectl, and with malformed ones.
 
 use serde_json::json;
 
@@ -112,18 +112,18 @@ fn what_newer_clients_know_is_skipped() {
 #[test]
 fn broken_bytes_are_named_by_their_place() {
     let problem = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
-    assert_eq!(problem(b"{}"), "at byte 0: it does not begin with \"k8s\" and a zero");
+    assert_eq!(problem(b"{}"), "at byte 0: the body does not start with \"k8s\" and a zero byte");
     let whole = recorded("configmap");
-    assert_eq!(problem(&whole[..40]), "at byte 23: 59 bytes should follow, and 17 do");
+    assert_eq!(problem(&whole[..40]), "at byte 23: expected 59 more bytes, found 17");
     let image = problem(&body("skein.dev/v1", "Image", b""));
     assert!(
-        image.ends_with("\"Image\" of version \"skein.dev/v1\" is not known in protobuf: send JSON"),
+        image.ends_with("\"Image\" of version \"skein.dev/v1\" is not supported in protobuf: send JSON"),
         "{image}"
     );
     let group = problem(&body("v1", "ConfigMap", &[1 << 3 | 3]));
-    assert!(group.ends_with("its wire type is 3"), "{group}");
+    assert!(group.ends_with("invalid wire type 3"), "{group}");
     let endless = problem(&body("v1", "ConfigMap", &[0xff; 20]));
-    assert!(endless.ends_with("a number that does not end"), "{endless}");
+    assert!(endless.ends_with("unterminated varint"), "{endless}");
     let mistaken = problem(&body("v1", "ConfigMap", &[2 << 3, 5]));
-    assert!(mistaken.ends_with("a number where bytes belong"), "{mistaken}");
+    assert!(mistaken.ends_with("expected bytes, found a number"), "{mistaken}");
 }

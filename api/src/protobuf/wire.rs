@@ -1,6 +1,4 @@
-//! Protobuf's encoding: numbered fields, each a number or some bytes.
-//!
-//! Decides nothing about their meaning.
+//! The protobuf wire format: numbered fields, each holding a number or bytes.
 
 use super::ProtobufError;
 
@@ -36,19 +34,20 @@ impl<'a> Part<'a> {
         match self.held {
             Held::Number(number) => Ok(number),
             Held::Bytes([]) => Ok(0),
-            Held::Bytes(_) => Err(self.error("bytes where a number belongs".into())),
+            Held::Bytes(_) => Err(self.error("expected a number, found bytes".into())),
         }
     }
 
     pub fn bytes(&self) -> Result<&'a [u8], ProtobufError> {
         match self.held {
             Held::Bytes(bytes) => Ok(bytes),
-            Held::Number(_) => Err(self.error("a number where bytes belong".into())),
+            Held::Number(_) => Err(self.error("expected bytes, found a number".into())),
         }
     }
 
     pub fn text(&self) -> Result<&'a str, ProtobufError> {
-        std::str::from_utf8(self.bytes()?).map_err(|error| self.error(format!("a text that is not: {error}")))
+        std::str::from_utf8(self.bytes()?)
+            .map_err(|error| self.error(format!("invalid UTF-8 string: {error}")))
     }
 
     /// The message's field of this number; the last one, where there are several.
@@ -82,7 +81,7 @@ impl<'a> Part<'a> {
             return Ok(None);
         }
         if self.depth == DEPTH {
-            return Err(self.error("messages lie too deep within each other".into()));
+            return Err(self.error("messages are nested too deeply".into()));
         }
         let begin = self.at;
         let tag = self.varint()?;
@@ -97,13 +96,13 @@ impl<'a> Part<'a> {
             }
             5 => Held::Number(little_endian(self.take(4)?)),
             other => {
-                let problem = format!("no field begins like this: its wire type is {other}");
+                let problem = format!("invalid wire type {other}");
                 return Err(ProtobufError { at: begin, problem });
             }
         };
         match u32::try_from(tag >> 3) {
             Ok(number) if number > 0 => Ok(Some((number, Part { held, at, depth: self.depth + 1 }))),
-            _ => Err(ProtobufError { at: begin, problem: format!("no field has the number {}", tag >> 3) }),
+            _ => Err(ProtobufError { at: begin, problem: format!("invalid field number {}", tag >> 3) }),
         }
     }
 
@@ -111,7 +110,7 @@ impl<'a> Part<'a> {
         let bytes = self.bytes()?;
         let split = usize::try_from(length).ok().and_then(|length| bytes.split_at_checked(length));
         let Some((taken, rest)) = split else {
-            return Err(self.error(format!("{length} bytes should follow, and {} do", bytes.len())));
+            return Err(self.error(format!("expected {length} more bytes, found {}", bytes.len())));
         };
         (self.held, self.at) = (Held::Bytes(rest), self.at + taken.len());
         Ok(taken)
@@ -128,7 +127,7 @@ impl<'a> Part<'a> {
                 return Ok(number);
             }
         }
-        Err(begin.error("a number that does not end".into()))
+        Err(begin.error("unterminated varint".into()))
     }
 }
 

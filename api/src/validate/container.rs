@@ -1,6 +1,4 @@
-//! Rules for what runs and lies in a container: probes, hooks, variables, mounts.
-//!
-//! Decides what Kubernetes would refuse too. It must not know the container's place in its pod.
+//! Validates a container's probes, hooks, environment and mounts, as Kubernetes does.
 
 use serde_json::{Value, json};
 
@@ -84,7 +82,7 @@ pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
     for (index, variable) in container["env"].as_array().into_iter().flatten().enumerate() {
         let (at, name) = (format!("{at}.env[{index}]"), variable["name"].as_str().unwrap_or(""));
         if name.is_empty() || name.contains(['=', '\0']) {
-            let why = "a variable's name is not empty and has no '='";
+            let why = "an environment variable name must not be empty or contain '='";
             causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
         }
         let Some(source) = variable.get("valueFrom").and_then(Value::as_object) else { continue };
@@ -122,7 +120,7 @@ fn pod_field(at: &str, source: &Value, plain: &[&str], causes: &mut Vec<Cause>) 
     match path.strip_suffix("']").and_then(|path| path.split_once("['")) {
         Some(("metadata.labels" | "metadata.annotations", key)) if names::is_label_key(key) => {}
         Some(_) => {
-            let why = "only metadata.labels['KEY'] and metadata.annotations['KEY'] have a key";
+            let why = "only metadata.labels['KEY'] and metadata.annotations['KEY'] accept a key";
             causes.push(Cause::invalid(&field, &json!(path), why));
         }
         // An old name of spec.nodeName.

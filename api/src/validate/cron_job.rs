@@ -1,6 +1,4 @@
-//! Rules for CronJobs.
-//!
-//! Decides whether schedule and time zone can be read; the job template goes through the rules for jobs.
+//! Validates CronJobs: the schedule, the time zone and, with the rules for Jobs, the template.
 
 use serde_json::{Value, json};
 
@@ -26,7 +24,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
     one_of("spec", spec, "concurrencyPolicy", &["Allow", "Forbid", "Replace"], &mut causes);
     COUNTS.iter().for_each(|field| not_negative(&format!("spec.{field}"), &spec[*field], &mut causes));
     if spec["jobTemplate"]["spec"]["manualSelector"] == true {
-        let why = "every run selects its own pods";
+        let why = "the selector is generated for each Job";
         causes.push(Cause::forbidden("spec.jobTemplate.spec.manualSelector", why));
     }
     causes.extend(super::labels("spec.jobTemplate.labels", spec.pointer("/jobTemplate/metadata/labels")));
@@ -43,7 +41,7 @@ fn schedule(spec: &Value, causes: &mut Vec<Cause>) {
         causes.push(Cause::invalid("spec.schedule", &spec["schedule"], &why.to_string()));
     }
     if spec["timeZone"].as_str().is_some_and(|name| cron::zone(name).is_none()) {
-        let why = "unknown time zone: it needs a name of the IANA database, such as Europe/Berlin or Etc/UTC";
+        let why = "unknown time zone: use an IANA time zone name, such as Europe/Berlin or Etc/UTC";
         causes.push(Cause::invalid("spec.timeZone", &spec["timeZone"], why));
     }
 }

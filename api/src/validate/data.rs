@@ -1,6 +1,5 @@
-//! Rules for ConfigMap and Secret.
-//!
-//! Decides names and sizes of entries, what each type of Secret must hold, and what may not change.
+//! Validates ConfigMaps and Secrets: key names, sizes, the keys that each Secret type requires, and
+//! immutability.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -81,7 +80,7 @@ pub fn secret(object: &Object) -> Vec<Cause> {
             causes.push(Cause::invalid(
                 &format!("data[{key}]"),
                 &json!("<secret contents redacted>"),
-                "it is no JSON",
+                "must be valid JSON",
             ));
         }
     }

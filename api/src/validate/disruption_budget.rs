@@ -1,6 +1,4 @@
-//! Rules for PodDisruptionBudgets.
-//!
-//! Decides whether its numbers can be read; it must not count pods.
+//! Validates PodDisruptionBudgets.
 
 use serde_json::Value;
 

@@ -1,6 +1,4 @@
-//! Rules for Endpoints.
-//!
-//! Decides which addresses a service may lead to: none that means another machine on each machine.
+//! Validates Endpoints. Addresses that mean something different on each node, such as loopback, are rejected.
 
 use std::net::Ipv4Addr;
 

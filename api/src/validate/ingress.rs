@@ -1,4 +1,4 @@
-//! Rules for Ingresses and for the issuers of their certificates.
+//! Validates Ingresses and certificate issuers.
 
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ pub fn check(ingress: &Object) -> Vec<Cause> {
     match ingress.0["spec"].get("defaultBackend") {
         Some(said) => causes.extend(backend("spec.defaultBackend", said)),
         None if ingress.list("/spec/rules").is_empty() => {
-            causes.push(Cause::required("spec", "rules or a defaultBackend"))
+            causes.push(Cause::required("spec", "either rules or defaultBackend must be specified"))
         }
         None => {}
     }
@@ -41,14 +41,14 @@ fn host(at: &str, said: &Value) -> Option<Cause> {
     let address = name
         .parse::<std::net::IpAddr>()
         .ok()
-        .map(|_| "must be a name: a rule without a host is for all addresses");
+        .map(|_| "must be a DNS name: omit the host to match all addresses");
     let why = address.or(names::problem(NameForm::Subdomain, name.strip_prefix("*.").unwrap_or(name)))?;
     Some(Cause::invalid(at, said, why))
 }
 
 fn backend(at: &str, said: &Value) -> Option<Cause> {
     if said["service"].is_null() == said["resource"].is_null() {
-        return Some(Cause::required(at, "either a service or a resource"));
+        return Some(Cause::required(at, "must specify either a service or a resource"));
     }
     let port = &said.get("service")?["port"];
     let (name, number) = (port["name"].as_str().unwrap_or(""), port["number"].as_i64().unwrap_or(0));
@@ -66,7 +66,9 @@ pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
     let others = super::items("spec.acme", &issuer.0["spec"]["acme"], "solvers")
         .filter(|(_, solver)| solver["http01"].is_null());
     others
-        .map(|(at, _)| Cause::required(&format!("{at}.http01"), "skein answers no other challenge"))
+        .map(|(at, _)| {
+            Cause::required(&format!("{at}.http01"), "HTTP-01 is the only supported challenge type")
+        })
         .chain(wrong)
         .collect()
 }

@@ -1,6 +1,4 @@
-//! Rules for Jobs.
-//!
-//! Decides which fields go together; the pod template goes through the rules for pods.
+//! Validates Jobs and, with the rules for pods, their template.
 
 use serde_json::{Value, json};
 
@@ -101,7 +99,7 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
     let hostname = format!("{}-{}", object.name(), completions.max(1) - 1);
     if !object.name().is_empty() && !names::is_label(&hostname) {
         let why = format!(
-            "its last pod would be called {hostname}, which is no DNS label of at most 63 characters"
+            "the last pod would be named {hostname}, which is not a DNS label of at most 63 characters"
         );
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
@@ -119,7 +117,8 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
         }
         let named = indexes.as_str().map(|text| Indexes::parse(text, completions));
         if named == Some(None) {
-            let why = "must be indexes and ranges in rising order, such as 0,2-4, below `completions`";
+            let why =
+                "must be indexes and ranges in increasing order, such as 0,2-4, less than `completions`";
             causes.push(Cause::invalid(&format!("{at}.succeededIndexes"), indexes, why));
         }
         let most = named.flatten().map_or(completions, |named| named.count());

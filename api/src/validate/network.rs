@@ -1,6 +1,4 @@
-//! Rules for networks and address pools.
-//!
-//! Decides what each must hold by itself. What it overlaps is for the API server to say.
+//! Validates networks and address pools. The API server checks for overlaps with other objects.
 
 use std::net::Ipv4Addr;
 
@@ -27,19 +25,21 @@ pub fn check(network: &Object) -> Vec<Cause> {
         |field: &str, why: &str| Cause::invalid(&format!("spec.{field}"), &network.0["spec"][field], why);
     let mut causes = Vec::new();
     if TAKEN.contains(&network.name()) {
-        let why = "has a meaning of its own for --network: choose another name";
+        let why = "is a reserved value of --network: choose another name";
         causes.push(Cause::invalid("metadata.name", &json!(network.name()), why));
     }
     if !is_name(network.name()) {
         causes.push(Cause::invalid("metadata.name", &json!(network.name()), NAME));
     }
     if !(1..1 << 24).contains(&network.int("/spec/vni")) {
-        causes.push(invalid("vni", "a VXLAN id is between 1 and 16777215"));
+        causes.push(invalid("vni", "a VXLAN ID must be between 1 and 16777215"));
     }
     let text = network.text("/spec/cidr");
     match text.parse::<Ipv4Net>() {
-        Err(_) => causes.push(invalid("cidr", "must be a range of IPv4 such as 10.50.0.0/16")),
-        Ok(cidr) if cidr.to_string() != text => causes.push(invalid("cidr", &format!("write it as {cidr}"))),
+        Err(_) => causes.push(invalid("cidr", "must be an IPv4 CIDR range such as 10.50.0.0/16")),
+        Ok(cidr) if cidr.to_string() != text => {
+            causes.push(invalid("cidr", &format!("must not have host bits set: use {cidr}")))
+        }
         Ok(cidr) if !(8..=28).contains(&cidr.length()) => {
             causes.push(invalid("cidr", "must be between /8 and /28"))
         }
@@ -55,7 +55,7 @@ pub fn check(network: &Object) -> Vec<Cause> {
 }
 
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let why = "a network stays as it was made: remove it and create it anew";
+    let why = "a network is immutable: delete and recreate it";
     (old.0["spec"] != new.0["spec"]).then(|| Cause::forbidden("spec", why)).into_iter().collect()
 }
 
@@ -65,7 +65,7 @@ pub fn check_pool(pool: &Object) -> Vec<Cause> {
         let why = match text.as_str().and_then(balancer::range) {
             Some(range) => special(&range)?,
             None => {
-                "must be an address of IPv4, a range such as 192.0.2.100-192.0.2.120, or 192.0.2.96/28".into()
+                "must be an IPv4 address, a range such as 192.0.2.100-192.0.2.120, or a CIDR such as 192.0.2.96/28".into()
             }
         };
         Some(Cause::invalid(&format!("spec.addresses[{index}]"), text, &why))

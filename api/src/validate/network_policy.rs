@@ -1,4 +1,4 @@
-//! Rules for NetworkPolicies: a mistake in one would open or close more than is meant.
+//! Validates NetworkPolicies, where a mistake could allow or block more traffic than intended.
 
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ fn port(at: &str, said: &Value) -> Option<Cause> {
     match (said["port"].as_i64(), said["endPort"].as_i64()) {
         _ if is_quoted => invalid("port", "must be a name, or a number without quotes"),
         (Some(..=0 | 65536..), _) => invalid("port", "must be between 1 and 65535"),
-        (None, Some(_)) => invalid("endPort", "needs a port that is a number"),
+        (None, Some(_)) => invalid("endPort", "requires a numeric port"),
         (Some(first), Some(last)) if !(first..=65535).contains(&last) => {
             invalid("endPort", "must be between port and 65535")
         }
@@ -49,7 +49,7 @@ fn port(at: &str, said: &Value) -> Option<Cause> {
 fn peer(at: &str, said: &Value) -> Option<Cause> {
     let selectors = ["podSelector", "namespaceSelector"];
     if said["ipBlock"].is_null() == selectors.iter().all(|field| said[field].is_null()) {
-        return Some(Cause::required(at, "either an ipBlock or selectors"));
+        return Some(Cause::required(at, "must specify either an ipBlock or selectors"));
     }
     let Some(block) = said.get("ipBlock") else {
         return selectors.iter().find_map(|field| selector(at, said, field));
@@ -59,7 +59,7 @@ fn peer(at: &str, said: &Value) -> Option<Cause> {
         return Some(Cause::invalid(
             &format!("{at}.ipBlock.cidr"),
             &block["cidr"],
-            "must be a range such as 192.0.2.0/24",
+            "must be a CIDR range such as 192.0.2.0/24",
         ));
     };
     let is_within = |said: &Value| {

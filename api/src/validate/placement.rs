@@ -1,6 +1,5 @@
-//! Rules for what a pod says of its place: affinity, spread, and the selectors in them.
-//!
-//! Decides whether the scheduler can follow them; what it cannot would otherwise have no effect. Must not look at nodes.
+//! Validates a pod's affinity and topology spread constraints. Rules that the scheduler cannot evaluate are
+//! rejected, because they would silently have no effect.
 
 use serde_json::Value;
 

@@ -1,6 +1,4 @@
-//! Rules for pods and pod templates.
-//!
-//! Decides what a pod's spec must hold. It must not judge whether a node could run it; the scheduler does.
+//! Validates pods and pod templates.
 
 use serde_json::{Value, json};
 
@@ -22,7 +20,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         return vec![Cause::forbidden("spec.schedulingGates", &why)];
     }
     if crate::network::named_by(old) != crate::network::named_by(new) {
-        let why = "a pod stays in its network: make it anew in the other one";
+        let why = "a pod's network is immutable: recreate the pod in the other network";
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", crate::network::NETWORK), why)];
     }
     let placed = old.text("/spec/nodeName");
@@ -103,11 +101,12 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
         causes.push(Cause::forbidden(&format!("{path}.runtimeClassName"), why));
     }
     if spec["hostUsers"] == false {
-        let why = "this release has no user namespaces: leave it out, and set runAsUser to keep root out of the container";
+        let why =
+            "user namespaces are not supported: omit this field, and set runAsUser to run as a non-root user";
         causes.push(Cause::forbidden(&format!("{path}.hostUsers"), why));
     }
     if spec["hostPID"] == true && spec["shareProcessNamespace"] == true {
-        let why = "a pod that has the host's processes (hostPID) cannot have its own";
+        let why = "a pod with hostPID cannot also have its own shared process namespace";
         let field = format!("{path}.shareProcessNamespace");
         causes.push(Cause::invalid(&field, &spec["shareProcessNamespace"], why));
     }

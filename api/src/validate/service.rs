@@ -1,6 +1,4 @@
-//! Rules for services.
-//!
-//! Decides what a service's spec must hold. It must not allocate addresses or ports; the API server does, against the store.
+//! Validates Services. The API server allocates their addresses and ports.
 
 use serde_json::{Value, json};
 
@@ -49,8 +47,8 @@ fn traffic(service: &Object, causes: &mut Vec<Cause>) {
         causes.push(Cause::invalid(field, seconds, "must be between 1 and 86400"));
     }
     if !service.list("/spec/externalIPs").is_empty() {
-        let why = "with it any service could take the traffic to any address (CVE-2020-8554). Use type LoadBalancer with \
-                   loadBalancerIP, after 'skein address-pool add ADDRESS'";
+        let why = "this field would let any Service intercept traffic to any address (CVE-2020-8554). Use type LoadBalancer with \
+            loadBalancerIP, after 'skein address-pool add ADDRESS'";
         causes.push(Cause::forbidden("spec.externalIPs", why));
     }
     if spec["loadBalancerIP"]
@@ -68,7 +66,7 @@ fn traffic(service: &Object, causes: &mut Vec<Cause>) {
         // One of IPv6 lets nobody in here.
         if text.parse::<Ipv4Net>().is_err() && !text.contains(':') {
             let field = format!("spec.loadBalancerSourceRanges[{index}]");
-            causes.push(Cause::invalid(&field, range, "must be a range such as 192.0.2.0/24"));
+            causes.push(Cause::invalid(&field, range, "must be a CIDR range such as 192.0.2.0/24"));
         }
     }
     if spec["type"] == "LoadBalancer" && spec["clusterIP"] == "None" {

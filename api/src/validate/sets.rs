@@ -1,6 +1,5 @@
-//! Rules for StatefulSet and DaemonSet, and for the ControllerRevisions that they keep.
-//!
-//! Decides what their specs must hold; selector and pod template go through the rules for ReplicaSets.
+//! Validates StatefulSets, DaemonSets and ControllerRevisions. Selectors and pod templates use the rules for
+//! ReplicaSets.
 
 use serde_json::{Value, json};
 
@@ -48,7 +47,7 @@ fn named_pods(object: &Object, causes: &mut Vec<Cause>) {
     let last = format!("{}-{}", object.name(), object.int("/spec/ordinals/start") + replicas - 1);
     if !object.name().is_empty() && !names::is_label(&last) {
         let why =
-            format!("its last pod would be called {last}, which is no DNS label of at most 63 characters");
+            format!("the last pod would be named {last}, which is not a DNS label of at most 63 characters");
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
 }

@@ -1,6 +1,5 @@
-//! Rules for claims, volumes and their classes.
-//!
-//! Decides what each must say by itself. It must not judge whether they fit each other; the controllers do.
+//! Validates PersistentVolumeClaims, PersistentVolumes and StorageClasses. The controllers match them to each
+//! other.
 
 use serde_json::{Value, json};
 
@@ -63,8 +62,10 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
                 causes.push(Cause::invalid(&format!("spec.{kind}.path"), &json!(path), why));
             }
         }
-        (None, _) => causes
-            .push(Cause::required("spec", "must specify a volume type: this release has hostPath and local")),
+        (None, _) => causes.push(Cause::required(
+            "spec",
+            "must specify a volume type: this release supports hostPath and local",
+        )),
         _ => causes.push(Cause::forbidden("spec.local", "may not specify more than 1 volume type")),
     }
     if !spec["local"].is_null() && spec["nodeAffinity"]["required"].is_null() {
@@ -118,7 +119,9 @@ pub fn check_class_update(old: &Object, new: &Object) -> Vec<Cause> {
     let fields = ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"];
     let changed = fields.into_iter().filter(|field| old.0[field] != new.0[field]);
     changed
-        .map(|field| Cause::forbidden(field, "updates to this field are forbidden: make another class"))
+        .map(|field| {
+            Cause::forbidden(field, "updates to this field are forbidden: create another StorageClass")
+        })
         .collect()
 }
 
@@ -135,7 +138,7 @@ fn modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
         causes.push(Cause::forbidden(&field, "may not use ReadWriteOncePod with other access modes"));
     }
     if !matches!(spec["volumeMode"].as_str(), None | Some("Filesystem")) {
-        let why = "this release has no raw block volumes: leave it out";
+        let why = "raw block volumes are not supported: omit this field";
         causes.push(Cause::invalid(&format!("{path}.volumeMode"), &spec["volumeMode"], why));
     }
 }

@@ -1,6 +1,4 @@
-//! Rules for Deployment and ReplicaSet.
-//!
-//! Decides what their specs must hold; the pod template goes through the rules for pods.
+//! Validates Deployments and ReplicaSets and, with the rules for pods, their template.
 
 use serde_json::{Value, json};
 

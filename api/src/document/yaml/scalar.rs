@@ -1,6 +1,4 @@
-//! What a word without quotes means.
-//!
-//! Decides it as Kubernetes' tools do, which follow YAML 1.1 with some of 1.2.
+//! Resolves the type of an unquoted scalar as the Kubernetes tools do: YAML 1.1 with parts of 1.2.
 
 use base64::Engine;
 use serde_json::Value;
@@ -15,7 +13,7 @@ pub fn plain(text: &str) -> Result<Value, String> {
         }
         ".nan" | ".NaN" | ".NAN" | ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" | "-.inf"
         | "-.Inf" | "-.INF" => {
-            Err(format!("{text} is no number that JSON has: write a finite one, or put it in quotes"))
+            Err(format!("{text} cannot be represented in JSON: use a finite number, or put it in quotes"))
         }
         _ => Ok(number(text).unwrap_or_else(|| text.into())),
     }
@@ -30,7 +28,7 @@ pub fn tagged(text: &str, tag: &str) -> Result<Value, String> {
             return bytes
                 .and_then(|bytes| String::from_utf8(bytes).ok())
                 .map(Value::String)
-                .ok_or_else(|| "!!binary wants text in base64; for other bytes use binaryData".into());
+                .ok_or_else(|| "!!binary must be base64-encoded text; use binaryData for other data".into());
         }
         "bool" | "int" | "float" | "null" => plain(text)?,
         _ => return Ok(text.into()),
@@ -41,7 +39,7 @@ pub fn tagged(text: &str, tag: &str) -> Result<Value, String> {
         "float" => value.is_number(),
         _ => value.is_null(),
     };
-    if fits { Ok(value) } else { Err(format!("\"{text}\" is no !!{tag}")) }
+    if fits { Ok(value) } else { Err(format!("\"{text}\" is not a valid !!{tag}")) }
 }
 
 fn number(text: &str) -> Option<Value> {

@@ -1,4 +1,4 @@
-//! Texts with what kubectl makes of them, and documents that are written and read again.
+//! Tests that YAML is parsed as kubectl parses it, and round-trip tests.
 
 use super::*;
 use serde_json::json;
@@ -39,7 +39,7 @@ fn words_without_quotes_mean_what_kubectl_takes_them_for() {
         assert_eq!(one(&format!("a: {text}")).unwrap(), json!({"a": wanted}), "{text}");
     }
     assert_eq!(one("[!!binary aGk=, !!int '5', !!float 5, !!bool yes]").unwrap(), json!(["hi", 5, 5, true]));
-    assert!(error("a:\n  b: !!int yes").contains("line 2: \"yes\" is no !!int"));
+    assert!(error("a:\n  b: !!int yes").contains("line 2: \"yes\" is not a valid !!int"));
     assert_eq!(
         one("{5: a, yes: b, 0x10: c, 1.5: d, 2024-01-01: e}").unwrap(),
         json!({"5": "a", "true": "b", "16": "c", "1.5": "d", "2024-01-01": "e"})
@@ -60,23 +60,23 @@ fn merge_keys_take_over_maps_in_kubectls_order() {
         assert_eq!(one(&text).unwrap()["z"], wanted, "{text}");
         assert!(read(&text)[0].as_ref().unwrap().1.repeated.is_empty(), "{text}");
     }
-    assert!(error("a: {<<: ~}").contains("'<<' takes over a map"));
+    assert!(error("a: {<<: ~}").contains("'<<' requires a map"));
 }
 
 #[test]
 fn errors_name_the_line_and_what_to_do() {
     for (text, wanted) in [
-        ("a:\n  b: c\n\td: e\n", "line 3: a tab indents this line: YAML wants spaces"),
-        ("a: |\n  \tb\n  c\n\td: e\n", "line 4: a tab indents"),
-        ("a:\n  b: */5 * * * *\n", "wants quotes"),
-        ("a: @b\n", "wants quotes"),
-        ("a: {{ .Values.b }}\n", "wants quotes"),
+        ("a:\n  b: c\n\td: e\n", "line 3: this line is indented with a tab: YAML requires spaces"),
+        ("a: |\n  \tb\n  c\n\td: e\n", "line 4: this line is indented with a tab"),
+        ("a:\n  b: */5 * * * *\n", "must be quoted"),
+        ("a: @b\n", "must be quoted"),
+        ("a: {{ .Values.b }}\n", "must be quoted"),
         ("{{- if .Values.a }}\nb: c\n{{- end }}\n", "looks like a template"),
         ("```yaml\na: b\n```\n", "Markdown"),
-        ("a:\u{a0}b\nc: d\n", "a no-break space stands here"),
+        ("a:\u{a0}b\nc: d\n", "contains a no-break space"),
         ("a: b\nc: d: e\n", "line 2: "),
-        ("a: &a [*a]\n", "line 1: this alias is part of what it names"),
-        ("~: a\n", "a key is missing here"),
+        ("a: &a [*a]\n", "line 1: this alias refers to a value that contains it"),
+        ("~: a\n", "a key is missing or null"),
     ] {
         assert!(error(text).contains(wanted), "{text}: {}", error(text));
     }
@@ -86,9 +86,9 @@ fn errors_name_the_line_and_what_to_do() {
 fn aliases_cannot_make_much_out_of_little() {
     let line = |name: char, of: char| format!("{name}: &{name} [{}]\n", vec![format!("*{of}"); 10].join(","));
     let bomb: String = ('b'..='k').zip('a'..).map(|(name, of)| line(name, of)).collect();
-    assert!(error(&format!("a: &a [x, y]\n{bomb}")).contains("the aliases up to here"));
+    assert!(error(&format!("a: &a [x, y]\n{bomb}")).contains("excessive aliasing"));
     let tower: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
-    assert!(error(&format!("a0: &a0 x\n{tower}")).contains("the aliases up to here"));
+    assert!(error(&format!("a0: &a0 x\n{tower}")).contains("excessive aliasing"));
     assert!(error(&"[".repeat(1000)).starts_with("line 1: "));
 }
 

@@ -1,6 +1,4 @@
-//! Documents as YAML.
-//!
-//! Decides which texts want quotes, so that readers of YAML 1.1 and 1.2 read the same.
+//! Writes YAML, quoting strings where needed so that YAML 1.1 and 1.2 parsers read the same value.
 
 use serde_json::Value;
 

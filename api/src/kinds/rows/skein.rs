@@ -1,6 +1,4 @@
-//! The rows of our own group, and those that we have in common with cert-manager.
-//!
-//! Decides nothing: it is data.
+//! The rows for skein's own API group and for the supported cert-manager kinds.
 
 use super::{BASE, Kind};
 use crate::names::NameForm;

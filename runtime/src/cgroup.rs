@@ -1,7 +1,7 @@
-//! The pods' cgroups: where they are, killing everything in one, removing it.
+//! Manages pod cgroups: their paths, killing their processes, and removing them.
 //!
-//! Works on cgroup v2 and on v1 (also hybrid), where a cgroup is one directory per controller. Must not
-//! delete or signal anything outside the configured parent: every path is built here, below it.
+//! It supports cgroup v2, and v1 or hybrid, where a cgroup has one directory per controller. Every path is
+//! built here, below the configured parent, so nothing outside it is ever deleted or signalled.
 
 mod usage;
 
@@ -23,7 +23,7 @@ const KILL_PAUSE: Duration = Duration::from_millis(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
-    #[error("the container cannot be paused: a process of it hangs in the kernel")]
+    #[error("cannot pause the container: one of its processes is blocked in the kernel")]
     Restless,
     #[error("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup")]
     NotMounted,
@@ -33,7 +33,7 @@ pub enum CgroupError {
     MountTable(#[source] io::Error),
     #[error("cgroup {path}: {source}")]
     Io { path: PathBuf, source: io::Error },
-    #[error("processes in {path} did not die within two seconds of SIGKILL: {pids:?}")]
+    #[error("processes in {path} did not exit within two seconds of SIGKILL: {pids:?}")]
     Unkillable { path: PathBuf, pids: Vec<i32> },
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Cgroups {
 struct Hierarchy {
     mount: PathBuf,
     controllers: Vec<String>,
-    /// Whether systemd may tell by it which processes are a unit's.
+    /// Whether systemd may use this hierarchy to track a unit's processes.
     tracks: bool,
 }
 
@@ -74,12 +74,12 @@ impl Cgroups {
         Ok(Self { hierarchies, unified, parent: parent.to_owned() })
     }
 
-    /// The cgroup path of a container, as `linux.cgroupsPath` wants it.
+    /// A container's cgroup path, in the form of `linux.cgroupsPath`.
     pub fn container(&self, uid: &PodUid, name: &ContainerName) -> String {
         format!("{}/pod{uid}/{name}", self.parent)
     }
 
-    /// The file that counts the kernel's out-of-memory kills in a container.
+    /// The file that counts a container's OOM kills.
     pub fn oom_file(&self, uid: &PodUid, name: &ContainerName) -> Option<PathBuf> {
         let (controller, file) =
             if self.unified { ("", "memory.events") } else { ("memory", "memory.oom_control") };
@@ -94,19 +94,21 @@ impl Cgroups {
         self.unified || memory.is_some_and(|h| h.mount.join("memory.memsw.limit_in_bytes").exists())
     }
 
-    /// Limited memory is not to go on in swap. libcgroups writes no zero on v2; a kernel without swap has no such file.
+    /// Disables swap for a container with a memory limit. libcgroups does not write a zero on v2, and the
+    /// file does not exist on a kernel without swap.
     pub fn forbid_swap(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
         let path = self.container(uid, name);
         let mut limited = self.directories(&path).filter(|_| self.unified);
         limited.try_for_each(|directory| write(&directory.join("memory.swap.max"), "0"))
     }
 
-    /// Sets how much of a busy processor a pod gets, beside others. Its cgroup is there once a container has been made.
+    /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
+    /// created.
     pub fn weigh_pod(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
         self.weigh(&format!("{}/pod{uid}", self.parent), shares)
     }
 
-    /// The same of a container beside the others of its pod.
+    /// Sets a container's CPU weight relative to the others in its pod.
     pub fn weigh_container(
         &self,
         uid: &PodUid,
@@ -122,12 +124,12 @@ impl Cgroups {
             self.hierarchies.iter().filter(|h| self.unified || h.controllers.iter().any(|c| c == "cpu"))
         {
             let directory = below(&hierarchy.mount, path);
-            // v2 counts from 1 to 10,000.
+            // v2 weights range from 1 to 10,000.
             let (file, value) = match self.unified {
                 true => ("cpu.weight", 1 + (shares - 2) * 9_999 / 262_142),
                 false => ("cpu.shares", shares),
             };
-            // Where the controller is off, nobody is weighed.
+            // There is nothing to set if the CPU controller is disabled.
             let file = directory.join(file);
             if file.exists() {
                 write(&file, &value.to_string())?;
@@ -159,7 +161,7 @@ impl Cgroups {
         format!("{}/guard", self.parent)
     }
 
-    /// Beside the pod's own: killing the containers spares their shim.
+    /// The shim's cgroup is a sibling of the pod's, so that killing the containers spares the shim.
     fn shim(&self, uid: &PodUid) -> String {
         format!("{}/shim{uid}", self.parent)
     }
@@ -174,7 +176,7 @@ impl Cgroups {
         self.kill(&self.container(uid, name))
     }
 
-    /// Removes the empty cgroups of a pod whose shim has ended. Blocks.
+    /// Removes the empty cgroups of a pod whose shim has exited. Blocks.
     pub fn remove_pod(&self, uid: &PodUid) -> Result<(), CgroupError> {
         self.remove(&format!("{}/pod{uid}", self.parent))?;
         self.remove(&self.shim(uid))
@@ -184,7 +186,7 @@ impl Cgroups {
         self.remove(&self.container(uid, name))
     }
 
-    /// Removes the parent itself where nothing is in it. One that is in use, or that somebody else looks after, stays.
+    /// Removes the parent cgroup if it is empty. It is kept if it is in use or managed by another program.
     pub fn remove_parent(&self) {
         let _ = self.kill(&self.guard()).and_then(|()| self.remove(&self.guard()));
         for directory in self.directories(&self.parent) {
@@ -239,7 +241,8 @@ impl Cgroups {
         Err(CgroupError::Unkillable { path: PathBuf::from(path), pids })
     }
 
-    /// v2: one write. v1: frozen processes cannot fork away from the list; they die once thawed.
+    /// On v2 this is one write. On v1 the processes are frozen so that they cannot fork, then signalled, and
+    /// they die when thawed.
     fn kill_round(&self, path: &str) -> Result<(), CgroupError> {
         if self.unified {
             for directory in self.directories(path) {
@@ -253,7 +256,7 @@ impl Cgroups {
             write(state, "FROZEN")?;
         }
         for pid in self.pids(path)? {
-            // ESRCH: it ended by itself.
+            // ESRCH means that the process has already exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         state.map_or(Ok(()), |state| write(&state, "THAWED"))
@@ -299,7 +302,7 @@ fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), Cgroup
     }
     let file = directory.join("cgroup.procs");
     match fs::read_to_string(&file) {
-        // Pid 0 is a process outside our pid namespace: nothing we may touch.
+        // PID 0 stands for a process outside this PID namespace, which must not be signalled.
         Ok(text) => {
             pids.extend(text.lines().filter_map(|pid| pid.parse::<i32>().ok()).filter(|pid| *pid > 0))
         }
@@ -351,12 +354,12 @@ fn write(path: &Path, text: &str) -> Result<(), CgroupError> {
     }
 }
 
-/// A cgroup that vanishes under us was empty: ENOENT at open, ENODEV at read.
+/// A cgroup that disappears concurrently was empty. That gives ENOENT on open and ENODEV on read.
 fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(Errno::ENODEV as i32)
 }
 
-/// Whether the kernel has killed a process of this cgroup for want of memory.
+/// Whether the kernel has OOM-killed a process in this cgroup.
 pub(crate) fn oom_seen(file: &Path) -> bool {
     let text = fs::read_to_string(file).unwrap_or_default();
     let count = |line: &str| line.strip_prefix("oom_kill ").and_then(|n| n.trim().parse::<u64>().ok());

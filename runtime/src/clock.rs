@@ -1,7 +1,5 @@
-//! The only place of this crate that reads a clock, and the log time format.
-//!
-//! Decides how a moment is written (RFC 3339, UTC, nine digits, as CRI logs have it). Must not decide
-//! anything *by* the time: callers that need a deadline are handed durations.
+//! The only module of this crate that reads a clock. It also formats log timestamps as CRI does: RFC 3339 in
+//! UTC, with nanoseconds.
 
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

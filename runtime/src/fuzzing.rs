@@ -1,6 +1,5 @@
-//! Doors for the fuzzer to this crate's decoders: the shim's protocol.
-//!
-//! Decides what a decoder owes: no panic, and what it takes it gives back. Must not be used by a running agent or shim.
+//! Fuzz target for the shim protocol: no input may cause a panic, and accepted input must survive a round
+//! trip.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -19,10 +18,10 @@ pub const TARGETS: &[Target] =
 fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> {
     let Ok(value) = serde_json::from_slice::<T>(bytes) else { return Ok(false) };
     let failed =
-        |error: serde_json::Error| format!("what was read cannot be written and read again: {error}");
+        |error: serde_json::Error| format!("a decoded message cannot be encoded and decoded again: {error}");
     let first = serde_json::to_vec(&value).map_err(failed)?;
     let again = serde_json::to_vec(&serde_json::from_slice::<T>(&first).map_err(failed)?).map_err(failed)?;
-    if first == again { Ok(true) } else { Err("a message is another one after writing and reading".into()) }
+    if first == again { Ok(true) } else { Err("a message changed in an encode/decode round trip".into()) }
 }
 
 fn written(all: &[impl Serialize]) -> Vec<Vec<u8>> {

@@ -1,6 +1,5 @@
-//! Names that become paths, cgroups and arguments: checked once, here, so that no other module has to.
-//!
-//! Must not accept anything that could leave its directory or be read as an option.
+//! Validated names for use in paths, cgroups and command arguments. A valid name cannot escape its directory
+//! or be mistaken for an option.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidId {
-    #[error("{kind} {text:?} is not a lower-case name of letters, digits and '-' with 1 to {max} characters")]
+    #[error("invalid {kind} {text:?}: must be 1 to {max} lowercase letters, digits and '-'")]
     Name { kind: &'static str, text: String, max: usize },
 }
 
@@ -64,15 +63,15 @@ macro_rules! name {
 }
 
 name!(
-    /// A pod's uid: names its directories, its cgroup and its namespaces.
+    /// A pod's UID, which names its directories, cgroup and namespaces.
     PodUid, "pod uid", 63
 );
 name!(
-    /// A container's name inside its pod.
+    /// A container's name within its pod.
     ContainerName, "container name", 63
 );
 name!(
-    /// A volume's name inside its pod.
+    /// A volume's name within its pod.
     VolumeName, "volume name", 63
 );
 

@@ -1,7 +1,7 @@
-//! The node's containers: root file systems, shims, logs, extra processes.
+//! The container runtime: root filesystems, shims, logs and exec.
 //!
-//! Does what it is told and reports what happened. Restarts, back-off and every other policy are the
-//! agent's pod worker's. Knows nothing of Kubernetes' documents.
+//! It executes requests and reports events. Restarts, back-off and all other policy belong to the agent's pod
+//! worker. It knows nothing about Kubernetes objects.
 
 pub mod clock;
 #[doc(hidden)]

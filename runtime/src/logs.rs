@@ -1,7 +1,5 @@
-//! Reading container logs back: whole, by tail, by time, following, across rotations.
-//!
-//! Decides which lines a reader gets. Reads only files that the shim wrote in our own directory, never
-//! through a symlink (CVE-2026-53489).
+//! Reads container logs across rotations, with tail, since and follow. It opens only files that the shim
+//! wrote in skein's own directory, and never follows a symlink (CVE-2026-53489).
 
 mod line;
 
@@ -45,11 +43,11 @@ pub struct LogOptions {
 pub enum LogError {
     #[error("no such pod on this node")]
     UnknownPod,
-    #[error("the container has not started yet: its state says what it waits for")]
+    #[error("the container has not started yet: check its status for the reason")]
     UnknownContainer,
     #[error("the container has not been restarted: there is no previous log")]
     NoPrevious,
-    #[error("the log {path} cannot be read: {source}")]
+    #[error("cannot read the log {path}: {source}")]
     Io { path: PathBuf, source: io::Error },
 }
 

@@ -1,8 +1,8 @@
-//! The agent's side: pods and containers as calls, events and states.
+//! The runtime API that the agent uses: operations on pods and containers, their states, and events.
 //!
-//! Does what it is told, in an order in which a crash at any point leaves something that the next call
-//! (or the next agent) can finish or remove. Must not decide about restarts; must not touch a mount,
-//! cgroup, process or file outside its own directories and cgroup parent.
+//! Steps are ordered so that after a crash at any point, the next call or the next agent can finish or clean
+//! up. No mount, cgroup, process or file outside the runtime's directories and parent cgroup is touched.
+//! Restart policy belongs to the agent.
 
 mod adopt;
 mod attach;
@@ -58,18 +58,18 @@ use pod::Pod;
 
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Durable, on a real file system (not an overlay): /var/lib/skein.
+    /// The persistent data directory, such as /var/lib/skein. It must not be on an overlay filesystem.
     pub data: PathBuf,
-    /// Emptied by a reboot: /run/skein, a tmpfs.
+    /// The runtime state directory, such as /run/skein: a tmpfs that a reboot empties.
     pub run: PathBuf,
-    /// Absolute in every controller: /skein.
+    /// The absolute path of the parent cgroup in every controller, such as /skein.
     pub cgroup_parent: String,
     pub oci_runtime: OciRuntime,
-    /// What `shim` and `oci` are executed from; copied and sealed at `open`.
+    /// The binary that provides `shim` and `oci`. `open` makes a sealed copy of it.
     pub executable: PathBuf,
     pub log_max_bytes: u64,
     pub log_max_files: u32,
-    /// How long one call of the OCI runtime may take.
+    /// The timeout of one OCI runtime call.
     pub operation_limit: Duration,
 }
 
@@ -91,13 +91,13 @@ impl Default for Config {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OciRuntime {
     BuiltIn,
-    /// A program with crun's command line: crun, runc, runsc.
+    /// A program with crun's command line, such as crun, runc or runsc.
     Program(PathBuf),
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("{path} is in use by another agent; stop that one first")]
+    #[error("{path} is in use by another agent; stop that agent first")]
     InUse { path: PathBuf },
     #[error("{path:?}: use an absolute path without ':', ',' or '\\'")]
     BadPath { path: PathBuf },
@@ -107,14 +107,14 @@ pub enum OpenError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Cgroup(#[from] CgroupError),
-    #[error("cannot make a sealed copy of {path}: {source}")]
+    #[error("cannot create a sealed copy of {path}: {source}")]
     Executable { path: PathBuf, source: io::Error },
 }
 
-/// The capability's bit.
+/// The capability's bit number.
 const CAP_SYS_RESOURCE: u32 = 24;
 
-/// The node's containers. Dropping it leaves all of them running; the next `open` finds them.
+/// The node's container runtime. Dropping it leaves all containers running, and the next `open` adopts them.
 pub struct Runtime {
     inner: Arc<Inner>,
 }
@@ -135,8 +135,8 @@ pub(crate) struct Inner {
 pub type Events = mpsc::UnboundedReceiver<Event>;
 
 impl Runtime {
-    /// Takes the directories over, adopts living shims and cleans up behind dead ones. The states are in
-    /// `pods()`; events begin with what was found dead.
+    /// Locks the directories, adopts running shims, and cleans up after dead ones. `pods()` returns the
+    /// resulting states, and the first events report what was found dead.
     pub async fn open(config: Config) -> Result<(Self, Events), OpenError> {
         let (events, receiver) = mpsc::unbounded_channel();
         let opened = blocking(move || Inner::open(config, events)).await?;
@@ -149,7 +149,7 @@ impl Runtime {
         &self.inner.images
     }
 
-    /// Every pod known, living or not.
+    /// All known pods, running or not.
     pub async fn pods(&self) -> Vec<PodState> {
         self.inner.all().iter().map(|pod| pod.state()).collect()
     }
@@ -168,7 +168,8 @@ impl Runtime {
         self.inner.cgroups.remove_parent();
     }
 
-    /// A container's output. The receiver ends with the log, or with the container when following.
+    /// Streams a container's log. The stream ends at the end of the log or, when following, when the
+    /// container exits.
     pub fn logs(
         &self,
         uid: &PodUid,
@@ -184,7 +185,7 @@ impl Runtime {
         let path = pod.paths.log(container, attempt);
         let name = container.clone();
         let pod = Arc::downgrade(&pod);
-        // Over once this attempt has ended, was replaced, or the pod is gone.
+        // Following stops once this attempt has exited or been replaced, or the pod is removed.
         let over = move || {
             let state = pod.upgrade().and_then(|pod| pod.container(&name));
             state.is_none_or(|state| {
@@ -194,7 +195,7 @@ impl Runtime {
         crate::logs::read(path, options, over)
     }
 
-    /// Like the store's own, sparing the images of the containers here that may run again.
+    /// Collects the image store's garbage, keeping the images of local containers that may run again.
     pub async fn collect_garbage(
         &self,
         mut live: BTreeSet<Digest>,
@@ -240,7 +241,7 @@ impl Inner {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// The pod under this uid, made by `make` if there is none.
+    /// Returns the pod with this UID, creating it with `make` if needed.
     pub fn find_or_insert(&self, uid: &PodUid, make: impl FnOnce() -> Pod) -> Arc<Pod> {
         let mut pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(pods.entry(uid.clone()).or_insert_with(|| Arc::new(make())))
@@ -250,7 +251,7 @@ impl Inner {
         self.pods.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
     }
 
-    /// The agent may have dropped its receiver on the way out; then nobody is left to tell.
+    /// Sends an event to the agent. It is dropped if the agent is shutting down and has closed its receiver.
     pub fn tell(&self, event: Event) {
         let _ = self.events.send(event);
     }
@@ -286,12 +287,12 @@ fn held_capabilities() -> u64 {
     line.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Runs file-system and kernel work off the async threads.
-#[expect(clippy::disallowed_methods, reason = "the runtime's one place that does so; waited for here")]
+/// Runs blocking filesystem and kernel work off the async threads.
+#[expect(clippy::disallowed_methods, reason = "the runtime's only use of the blocking pool; awaited here")]
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        // Only a panic gets here: a broken invariant of ours, which is passed on.
+        // Only a panic gets here, and it is propagated.
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
 }

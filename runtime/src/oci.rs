@@ -1,8 +1,9 @@
-//! `skein oci`: our OCI runtime, one short-lived process per operation, crun's command line.
+//! `skein oci`: the built-in OCI runtime. It has crun's command line and runs as one short-lived process per
+//! operation.
 //!
-//! The only caller of libcontainer, which clones and runs Rust code in the child and changes its caller
-//! for good: sound only in a process with one thread that ends afterwards. Decides how a failure becomes
-//! an exit code and a line in the log file. Must not be entered once a thread or a tokio runtime exists.
+//! This is the only caller of libcontainer, which runs Rust code in a cloned child and permanently changes
+//! the calling process. That is sound only in a single-threaded process that exits afterwards, so this module
+//! must run before any thread or tokio runtime exists.
 
 mod args;
 mod executor;
@@ -26,7 +27,8 @@ use images::files;
 use args::{Command, Invocation, RuntimeFiles};
 use executor::OurExecutor;
 
-/// The exit code for a command that is not there; 126 for one that may not be run, 1 for all else.
+/// The exit code for a command that is not found. It is 126 if the command is not executable, and 1 for other
+/// errors.
 pub(crate) const NOT_FOUND: u8 = 127;
 pub(crate) const NOT_EXECUTABLE: u8 = 126;
 
@@ -34,11 +36,11 @@ pub(crate) const NOT_EXECUTABLE: u8 = 126;
 enum OciError {
     #[error("container {0:?} does not exist")]
     Absent(String),
-    #[error("this process has threads; start `skein oci` as a command of its own")]
+    #[error("this process is multithreaded; run `skein oci` as a separate process")]
     Threads,
     #[error(transparent)]
     Container(#[from] libcontainer::error::LibcontainerError),
-    #[error("bad signal {0:?}")]
+    #[error("invalid signal {0:?}")]
     Signal(String),
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -91,7 +93,8 @@ fn create(root: &Path, id: &str, bundle: &Path, files: &RuntimeFiles) -> Result<
     Ok(())
 }
 
-/// Programs open /dev/stdout and /dev/stderr anew, which only a pipe's owner may.
+/// Makes the container's user the owner of the output pipes, so that programs can reopen /dev/stdout and
+/// /dev/stderr.
 fn give_output_to(process: Option<&Value>) -> Result<(), OciError> {
     let uid =
         process.and_then(|process| process["user"]["uid"].as_u64()).and_then(|uid| u32::try_from(uid).ok());
@@ -104,11 +107,12 @@ fn give_output_to(process: Option<&Value>) -> Result<(), OciError> {
     Ok(())
 }
 
-/// Says that a document's masked seccomp conditions are in libcontainer's order.
+/// Marks a configuration whose masked seccomp conditions are already in libcontainer's order.
 const REORDERED: &str = "dev.skein.seccomp-reordered";
 
-/// libcontainer 0.7 takes `valueTwo` of a masked comparison for the mask and `value` for the datum; the OCI specification, runc
-/// and crun have it the other way round. Once for each document, however often `create` is repeated.
+/// libcontainer 0.7 reads `valueTwo` of a masked comparison as the mask and `value` as the datum, the reverse
+/// of the OCI specification, runc and crun. This swaps them once per configuration, even if `create` is
+/// repeated.
 fn in_libcontainers_order(config: &Path) -> Result<(), OciError> {
     let Some(mut document) = files::read_json::<Value>(config)? else { return Ok(()) };
     if document["annotations"][REORDERED] == "true" {
@@ -129,7 +133,8 @@ fn in_libcontainers_order(config: &Path) -> Result<(), OciError> {
     Ok(files::write_json(config, &document)?)
 }
 
-/// libcontainer drops the container's seccomp filter for further processes: our executor installs it.
+/// libcontainer does not apply the container's seccomp filter to exec processes, so skein's executor installs
+/// it.
 fn exec(root: &Path, id: &str, process: &Path, files: &RuntimeFiles) -> Result<(), OciError> {
     let container = load(root, id)?;
     let spec = Spec::load(container.bundle().join("config.json"))
@@ -151,12 +156,12 @@ fn kill(root: &Path, id: &str, signal: &str) -> Result<(), OciError> {
     Ok(load(root, id)?.kill(signal, false)?)
 }
 
-/// Absence is success with force: the operation is repeated after a crash.
+/// With `force`, a missing container is not an error, because the operation is repeated after a crash.
 fn delete(root: &Path, id: &str, force: bool) -> Result<(), OciError> {
     match load(root, id) {
         Ok(mut container) => Ok(container.delete(force)?),
         Err(OciError::Absent(_)) if force => Ok(()),
-        // A create that died half-way leaves a directory without a readable state.
+        // An interrupted create leaves a directory without a readable state.
         Err(_) if force => Ok(std::fs::remove_dir_all(root.join(id))?),
         Err(error) => Err(error),
     }
@@ -192,10 +197,11 @@ fn load(root: &Path, id: &str) -> Result<Container, OciError> {
     Ok(Container::load(directory)?)
 }
 
-/// What libcontainer puts before the words of our executor, among others.
+/// Part of the prefix that libcontainer adds to the executor's error messages.
 const OF_EXECUTOR: &str = "error in executing process : ";
 
-/// The whole chain once, without the repetitions that transparent wrappers bring. What our executor says needs no others.
+/// Formats an error chain without the duplicates from transparent wrappers. A message from the executor is
+/// shown on its own.
 fn chain(error: &dyn Error) -> String {
     let mut message = error.to_string();
     let mut source = error.source();
@@ -219,7 +225,7 @@ fn exit_code(message: &str) -> u8 {
     }
 }
 
-/// crun's and runc's JSON form: one object with `msg` per line.
+/// Logs an error in the JSON format of crun and runc: one object with `msg` per line.
 fn report(log: Option<&Path>, message: &str) {
     let line = json!({ "level": "error", "msg": message });
     let written = log.map(|log| {

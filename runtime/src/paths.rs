@@ -1,6 +1,5 @@
-//! Where everything lies. The one list of file names under the data and run directories.
-//!
-//! Decides names only; touches no file. The page docs/formats/runtime.md describes the contents.
+//! The names of all files under the data and run directories. docs/formats/runtime.md describes their
+//! contents.
 
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
 //! `skein shim`: one small process per pod that outlives the agent.
 //!
-//! Holds what must not be lost when the agent dies: the containers' output pipes, their processes as
-//! children (it is their subreaper) and their exit codes. Single-threaded, one poll loop, no tokio, small
-//! buffers. Does what it is asked on its socket; must never run container set-up itself (`skein oci` or
-//! another OCI runtime does, as a child with a time limit) and must not decide about restarts.
+//! It holds what must survive an agent restart: the containers' output pipes, their processes (it is their
+//! subreaper) and their exit codes. It is a single-threaded poll loop that serves requests on a socket. It
+//! never sets up or restarts a container itself; setup runs in `skein oci` or another OCI runtime, as a child
+//! process with a timeout.
 
 mod container;
 pub(crate) mod guard;

@@ -1,7 +1,4 @@
-//! What the agent is told: states of pods and containers, exits, events.
-//!
-//! Decides how a wait status becomes an exit code. Must not decide what follows from it (restarts are
-//! the pod worker's).
+//! The pod and container states, exit statuses and events that the runtime reports to the agent.
 
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +104,7 @@ impl Exit {
     }
 
     pub(crate) fn shim_lost(started_at: Option<Timestamp>, finished_at: Timestamp) -> Self {
-        let message = "the container's shim or its host went down, and the container with it".to_owned();
+        let message = "the container was terminated because its shim or its node went down".to_owned();
         let reason = ExitReason::ShimLost;
         Self { code: 137, signal: Some(9), oom_killed: false, reason, message, started_at, finished_at }
     }

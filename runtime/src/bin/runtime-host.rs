@@ -1,4 +1,4 @@
-//! The crate's own tests' stand-in for the `skein` binary: the same two subcommands, nothing else.
+//! A stand-in for the `skein` binary in this crate's tests, with only the `shim` and `oci` subcommands.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,5 @@
-//! Which capabilities a container gets.
-//!
-//! Decides the default set, what the pod adds and drops, and that nothing is promised which this process
-//! does not hold itself (an agent in a confined host may lack some).
+//! Computes a container's capabilities: the default set, plus and minus the pod's changes. A capability that
+//! the agent itself lacks, for example on a confined host, is never granted.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! The `process` part: command, environment, directory, user, capabilities, limits.
+//! The `process` section of the OCI configuration: command, environment, directory, user, capabilities and
+//! limits.
 //!
-//! Decides by Docker's and Kubernetes' rules: `command` replaces entrypoint and arguments, `args` the
-//! arguments only; the pod's environment wins over the image's.
+//! As in Kubernetes, `command` replaces the image's entrypoint and arguments, `args` replaces only the
+//! arguments, and the pod's environment overrides the image's.
 
 use std::os::fd::OwnedFd;
 

@@ -1,22 +1,21 @@
 //! The default seccomp profile.
 //!
-//! A **deny list**: everything is allowed but the calls below, which fail with EPERM. Docker's profile is
-//! an allow list, which also stops calls that did not exist when it was written; its price is programs
-//! that break on each new libc until the list catches up, and a list of 400 names whose gaps nobody here
-//! would notice. What a deny list risks, new dangerous calls, is small here: containers hold no
-//! CAP_SYS_ADMIN, no new privileges, and cannot make a user namespace to gain it inside one, which is
-//! where most kernel escapes begin. So the list takes away
+//! It is a **deny list**: the system calls below fail with EPERM, and all others are allowed. Docker uses an
+//! allow list, which also blocks calls added in the future, but it has about 400 entries to maintain and
+//! breaks programs whenever libc adopts a new call. The risk from new calls is small here: containers have no
+//! CAP_SYS_ADMIN, cannot gain privileges, and cannot create user namespaces, where most kernel escapes start.
+//! The profile denies:
 //!
 //! - namespaces and mounts (`unshare`, `setns`, `clone` with any CLONE_NEW flag, `mount` and its successors);
-//! - the kernel itself (modules, kexec, reboot, swap, clock, raw ports, syslog, accounting, quotas);
-//! - what is not confined by namespaces (keyrings, file handles, NUMA placement of others, VSOCK);
-//! - large surfaces with a record of escapes (`bpf`, `perf_event_open`, `userfaultfd`, `io_uring`), as
-//!   Docker and containerd do by now.
+//! - kernel administration (modules, kexec, reboot, swap, clock, raw ports, syslog, accounting, quotas);
+//! - resources that are not namespaced (keyrings, file handles, NUMA placement of other processes, VSOCK);
+//! - large attack surfaces with a history of escapes (`bpf`, `perf_event_open`, `userfaultfd`, `io_uring`),
+//!   as Docker and containerd do.
 //!
-//! `ptrace` and `process_vm_*` stay: they reach only processes of the same container with the same ids,
-//! and debuggers need them. `clone3` fails with ENOSYS, since its flags lie in memory that a filter cannot
-//! read; libc then falls back to `clone`. `ioctl(TIOCSTI)` fails: it types into the caller's terminal.
-//! A capability that the pod was granted unlocks the calls it is for, as in Docker.
+//! `ptrace` and `process_vm_*` are allowed: debuggers need them, and they reach only processes in the same
+//! container with the same IDs. `clone3` fails with ENOSYS because a filter cannot read its flags; libc then
+//! falls back to `clone`. `ioctl(TIOCSTI)` is denied because it injects input into the caller's terminal. As
+//! in Docker, granting a capability allows the calls that need it.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The documents that the OCI runtime is given.
+//! Tests of the generated OCI configuration.
 
 use super::*;
 use crate::ids::ContainerName;

@@ -1,7 +1,5 @@
-//! Who a container's process is: numbers and names, names by the image's own files.
-//!
-//! Reads /etc/passwd and /etc/group inside the root only, bounded in size. Must not ask this host's user
-//! database.
+//! Resolves a container's user and groups. Names are looked up in the image's /etc/passwd and /etc/group,
+//! with a size limit, and never in the host's.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,7 +17,7 @@ pub enum UserError {
     NoUser(String),
     #[error("the image has no group named {0:?} in its /etc/group; use a numeric gid")]
     NoGroup(String),
-    #[error("the image's {file} cannot be read: {source}")]
+    #[error("cannot read the image's {file}: {source}")]
     Database { file: &'static str, source: io::Error },
 }
 

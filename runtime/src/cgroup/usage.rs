@@ -1,6 +1,4 @@
-//! What a container uses by now: processor time, memory, processes.
-//!
-//! Decides which of the kernel's figures are people's: memory is without the files that could be read again.
+//! Reads a container's CPU, memory and process usage. Memory excludes the reclaimable page cache.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

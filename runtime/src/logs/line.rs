@@ -1,6 +1,4 @@
-//! One line of a CRI log file.
-//!
-//! Decides what a line means. A line that is not in the format (a torn one after a power cut) is nothing.
+//! Parses one line of a CRI log file. A malformed line, such as one torn by a power loss, is ignored.
 
 use crate::clock::Timestamp;
 

@@ -1,7 +1,7 @@
-//! Finding pods again, and what follows when a shim is gone.
+//! Adopts running pods after an agent restart, and cleans up when a shim dies.
 //!
-//! Decides from records, exit files and shims what each container's state is. Must report a lost shim
-//! only when everything of its pod is dead.
+//! Container states are reconstructed from records, exit files and the shims. A lost shim is reported only
+//! after all of its pod's processes are dead.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -18,8 +18,8 @@ use crate::spec::PodSpec;
 use crate::state::{ContainerState, ContainerStatus, Event, Exit, Started};
 use images::files;
 
-/// Brings every pod of an earlier agent back into the list. One that cannot be cleaned up is left for the
-/// next start; it must not keep the others from being adopted.
+/// Adopts all pods of the previous agent. A pod that cannot be cleaned up is left for the next start, and
+/// does not block the others.
 pub(super) async fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
     let names = |path: std::path::PathBuf| {
         files::names(&path).map_err(|source| OpenError::Io { path: path.clone(), source })
@@ -41,20 +41,20 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     };
     let pod = inner.find_or_insert(uid, || Pod::new(spec, paths.clone()));
     if let Err(error) = read_records(&pod, &paths) {
-        tracing::error!(%uid, %error, "a pod's records cannot be read");
+        tracing::error!(%uid, %error, "cannot read a pod's records");
     }
     for container in pod.state().containers {
-        // The earlier agent may have ended in the middle of a commit.
+        // The previous agent may have exited during `skein commit`, which pauses the container.
         if let Err(error) = inner.cgroups.freeze(uid, &container.name, false) {
-            tracing::error!(%uid, %error, "a container may be left paused");
+            tracing::error!(%uid, %error, "cannot unpause a container");
         }
     }
     let connected = connect(inner, &pod, uid).is_ok();
     set_apart(inner, &pod, uid).await;
     if paths.released().exists() {
-        // Cut off at any point, or whole: the same work again.
+        // The release is idempotent, so repeat it whether or not it was interrupted.
         if let Err(error) = release::release(inner, &pod, uid).await {
-            tracing::error!(%uid, %error, "a pod that has ended cannot give back what it holds");
+            tracing::error!(%uid, %error, "cannot release the resources of a terminated pod");
         }
         return;
     }
@@ -65,18 +65,18 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     lost(inner, &pod, uid).await;
 }
 
-/// Removal was cut off after the record, or creation before it.
+/// Cleans up a pod without a record, whose creation or removal was interrupted.
 async fn clear_unknown(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
     if let Ok(shim) = Shim::connect(&paths.run, |_| {}) {
         shim.kill().await;
     }
     let (inner, uid_too) = (Arc::clone(inner), uid.clone());
     if let Err(error) = blocking(move || sandbox::clear(&inner, &uid_too)).await {
-        tracing::error!(%uid, %error, "what is left of a pod cannot be removed");
+        tracing::error!(%uid, %error, "cannot clean up a pod's leftovers");
     }
 }
 
-/// The latest attempt of each container, as the files have it.
+/// Reads the latest attempt of each container from disk.
 fn read_records(pod: &Pod, paths: &PodPaths) -> io::Result<()> {
     for name in files::names(&paths.containers())? {
         let Ok(name) = ContainerName::new(name) else { continue };
@@ -116,12 +116,12 @@ pub(super) fn connect(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> io::R
     Ok(())
 }
 
-/// Gives the pod's shim a cgroup of its own, which one that an older agent started does not have.
+/// Moves the pod's shim into its own cgroup. Shims started by older agents do not have one.
 pub(super) async fn set_apart(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let Some(pid) = pod.shim().map(|shim| shim.pid) else { return };
     let (inner, uid_too) = (Arc::clone(inner), uid.clone());
     if let Err(error) = blocking(move || inner.cgroups.take_shim(&uid_too, pid)).await {
-        tracing::warn!(%uid, %error, "a shim stays in the agent's cgroup: what ends the agent's unit may end its pod");
+        tracing::warn!(%uid, %error, "cannot move a shim out of the agent's cgroup: stopping the agent's systemd unit may kill its pod");
     }
 }
 
@@ -139,19 +139,20 @@ fn hear(inner: &Weak<Inner>, uid: &PodUid, news: News) {
     }
 }
 
-/// What a container has started ends with its own PID namespace. Where there is none, it is ended here.
+/// Kills a container's remaining processes. This is needed if it has no PID namespace of its own, whose exit
+/// would kill them.
 async fn end_rest(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let spec = pod.spec();
     let containers = pod.state().containers.into_iter().filter(|_| spec.shared_pid || spec.host_pid);
     for ended in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
         let (inner, uid_too, name) = (Arc::clone(inner), uid.clone(), ended.name.clone());
         if let Err(error) = blocking(move || inner.cgroups.kill_container(&uid_too, &name)).await {
-            tracing::warn!(%uid, container = %ended.name, %error, "processes of a container outlive it");
+            tracing::warn!(%uid, container = %ended.name, %error, "cannot kill the remaining processes of an exited container");
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "ends by itself; the shim's own reader cannot do this work")]
+#[expect(clippy::disallowed_methods, reason = "the task finishes by itself; the shim's reader task cannot do this work")]
 fn end_rest_later(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.changing.lock().await;
@@ -159,11 +160,11 @@ fn end_rest_later(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     });
 }
 
-#[expect(clippy::disallowed_methods, reason = "ends by itself; the shim's own reader cannot do this work")]
+#[expect(clippy::disallowed_methods, reason = "the task finishes by itself; the shim's reader task cannot do this work")]
 fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.changing.lock().await;
-        // Ended on purpose meanwhile, by a removal that held the lock.
+        // A removal that held the lock has stopped the shim in the meantime.
         if pod.shim().is_none() {
             return;
         }
@@ -177,7 +178,7 @@ fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     });
 }
 
-/// After a broken connection: exits that happened meanwhile.
+/// Reports the exits that happened while the connection was down.
 fn tell_ends(inner: &Inner, pod: &Pod, uid: &PodUid, reports: Vec<ContainerReport>) {
     for ContainerReport { name, attempt, exit, .. } in reports {
         if let Some(exit) = exit.filter(|exit| pod.exited(&name, attempt, exit)) {
@@ -186,10 +187,11 @@ fn tell_ends(inner: &Inner, pod: &Pod, uid: &PodUid, reports: Vec<ContainerRepor
     }
 }
 
-/// Without its shim nobody holds the containers' output and exit codes: end them and say so.
+/// Kills the containers of a pod that lost its shim, and reports it. Without the shim, nothing collects their
+/// output and exit codes.
 async fn lost(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
     if let Some(shim) = pod.shim() {
-        // It may live and not answer.
+        // The shim may be running but unresponsive.
         shim.kill().await;
     }
     pod.set_shim(None);
@@ -199,16 +201,16 @@ async fn lost(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
         inner_too.cgroups.remove_pod(&uid_too)
     });
     if let Err(error) = killed.await {
-        tracing::error!(%uid, %error, "a pod without its shim could not be ended");
+        tracing::error!(%uid, %error, "cannot stop a pod that lost its shim");
     }
-    // The OCI runtime's records of containers that are dead now.
+    // Remove the OCI runtime's state for the dead containers.
     let _ = files::remove_tree(&pod.paths.oci_root());
     let _ = files::private_dir(&pod.paths.oci_root());
     settle_ends(inner, pod, uid);
     inner.tell(Event::ShimLost { uid: uid.clone() });
 }
 
-/// Everything of the pod is dead: whoever has no end on record was lost with the shim.
+/// Once all of the pod's processes are dead, marks every container without a recorded exit as lost.
 pub(super) fn settle_ends(inner: &Inner, pod: &Pod, uid: &PodUid) {
     for ContainerState { name, attempt, status, .. } in pod.state().containers {
         let started_at = match status {
@@ -217,11 +219,11 @@ pub(super) fn settle_ends(inner: &Inner, pod: &Pod, uid: &PodUid) {
             ContainerStatus::Creating => None,
         };
         let file = pod.paths.container(&name, attempt).exit();
-        // It may have ended before its shim did.
+        // The container may have exited before its shim did.
         let known = files::read_json::<Exit>(&file).unwrap_or_default();
         let exit = known.unwrap_or_else(|| Exit::shim_lost(started_at, clock::wall()));
         if let Err(error) = files::write_json(&file, &exit) {
-            tracing::warn!(%uid, container = %name, %error, "exit not recorded");
+            tracing::warn!(%uid, container = %name, %error, "cannot record the container's exit");
         }
         if pod.exited(&name, attempt, &exit) {
             inner.tell(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });

@@ -1,6 +1,5 @@
-//! A client at a container's first process: sees what it writes from now on, and writes to its standard input.
-//!
-//! Decides that the container goes on without its clients.
+//! Attaches a client to the output and standard input of a container's main process. The container keeps
+//! running when clients disconnect.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;

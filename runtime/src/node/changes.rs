@@ -1,6 +1,5 @@
-//! What a container has written, read from its upper directory whether it runs or not.
-//!
-//! Decides that it is neither started anew nor removed meanwhile, and that one that was paused goes on whatever happens.
+//! Reads a container's changes from its overlay upper directory, whether or not it is running. The container
+//! cannot be restarted or removed meanwhile, and is always unpaused afterwards.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,7 +24,9 @@ impl Runtime {
         pause: bool,
         read: impl FnOnce(Digest, &Changes) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let gone = || io::Error::other("the container has no files: it has not begun, or its pod has ended");
+        let gone = || {
+            io::Error::other("the container has no filesystem: it has not started, or its pod has terminated")
+        };
         let pod = self.inner.find(uid).ok_or_else(gone)?;
         let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
         blocking(move || {

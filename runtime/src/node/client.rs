@@ -1,7 +1,6 @@
-//! The connection to one shim: requests with answers, news as they come, its death.
-//!
-//! Decides when a shim counts as dead: its process has ended (pidfd), never just a silent socket. One
-//! task per shim reads; it is aborted with the `Shim`.
+//! The connection to one shim: requests, responses and events. One task per shim reads the socket, and is
+//! aborted when the `Shim` is dropped. A shim counts as dead only when its process has exited (pidfd), not
+//! when it stops responding.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,11 +29,11 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(5);
 pub enum ShimError {
     #[error(transparent)]
     Refused(#[from] Refusal),
-    #[error("the pod's shim is gone; create the pod's sandbox again")]
+    #[error("the pod's shim has exited; recreate the pod's sandbox")]
     Gone,
-    #[error("the pod's shim (pid {0}) does not answer; if it stays so, kill it: its pod is then restarted")]
+    #[error("the pod's shim (pid {0}) is not responding; if this persists, kill it to restart the pod")]
     Silent(i32),
-    #[error("the pod's shim cannot be asked: {0}")]
+    #[error("the request to the pod's shim failed: {0}")]
     Socket(#[source] io::Error),
 }
 

@@ -1,7 +1,5 @@
-//! Starting, signalling, stopping and removing containers.
-//!
-//! Decides the steps of each and what is undone when one fails. A container that could not be run leaves
-//! an exit record (127 not found, 126 not executable) like one that ran.
+//! Starts, signals, stops and removes containers, and rolls back failed starts. A command that cannot be run
+//! leaves a normal exit record, with code 127 (not found) or 126 (not executable).
 
 use std::io;
 use std::sync::Arc;
@@ -27,11 +25,11 @@ const KILL_WAIT: Duration = Duration::from_secs(10);
 pub enum StartError {
     #[error("no such pod; create it first")]
     UnknownPod,
-    #[error("the pod has no living shim; create its sandbox again")]
+    #[error("the pod's shim is not running; recreate the pod's sandbox")]
     NoSandbox,
     #[error("the pod's lease has expired; it starts when the node reaches the cluster again")]
     Frozen,
-    #[error("the container is running already")]
+    #[error("the container is already running")]
     Running,
     #[error(transparent)]
     Prepare(#[from] PrepareError),
@@ -54,7 +52,7 @@ pub enum StopError {
     Cleanup(#[from] PrepareError),
     #[error("cannot read the container's record: {0}")]
     Record(#[source] io::Error),
-    #[error("the container does not end, even by SIGKILL; a process in it hangs in the kernel")]
+    #[error("the container did not exit after SIGKILL; one of its processes is blocked in the kernel")]
     Unkillable,
 }
 
@@ -257,7 +255,7 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
         }
         _ => {
             if let Err(cleanup) = discard(inner, pod, &spec.name, spec.keeps_files).await {
-                tracing::warn!(container = %spec.name, error = %cleanup, "leftovers of a failed start");
+                tracing::warn!(container = %spec.name, error = %cleanup, "cannot clean up after a failed container start");
             }
             pod.remove(&spec.name);
             return error;
@@ -266,7 +264,7 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
     debug_assert_eq!(exit.reason, ExitReason::CannotRun);
     let file = pod.paths.container(&spec.name, spec.attempt).exit();
     if let Err(error) = files::write_json(&file, &exit) {
-        tracing::warn!(container = %spec.name, %error, "exit not recorded");
+        tracing::warn!(container = %spec.name, %error, "cannot record the container's exit");
     }
     pod.exited(&spec.name, spec.attempt, &exit);
     StartError::CannotRun(Box::new(exit))
@@ -298,7 +296,7 @@ async fn discard(
         let call = Call::Delete { name: name.clone(), limit_ms: inner.limit_ms() };
         match shim.call(call).await {
             Ok(_) | Err(ShimError::Refused(Refusal::UnknownContainer) | ShimError::Gone) => {}
-            Err(error) => tracing::warn!(container = %name, %error, "delete by the OCI runtime failed"),
+            Err(error) => tracing::warn!(container = %name, %error, "the OCI runtime failed to delete a container"),
         }
     }
     let (inner, spec, name) = (Arc::clone(inner), pod.spec(), name.clone());

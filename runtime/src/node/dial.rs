@@ -1,4 +1,4 @@
-//! Connections into a pod's network.
+//! Opens connections inside a pod's network namespace.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 impl Runtime {
     /// Connects to a port of the pod's loopback.
     pub async fn dial(&self, uid: &PodUid, port: u16) -> io::Result<TcpStream> {
-        let pod = self.inner.find(uid).ok_or_else(|| io::Error::other("no such pod on this machine"))?;
+        let pod = self.inner.find(uid).ok_or_else(|| io::Error::other("no such pod on this node"))?;
         let (inner, spec) = (Arc::clone(&self.inner), pod.spec());
         let stream = blocking(move || namespaces::in_network(&inner.paths, &spec, || connect(port))).await?;
         stream.set_nonblocking(true)?;

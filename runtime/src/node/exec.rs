@@ -1,6 +1,4 @@
-//! Further processes in a running container, with pipes or a terminal to them.
-//!
-//! Decides that a session's processes end with the session: dropped, its process is killed.
+//! Runs additional processes in a container, with pipes or a terminal. Dropping a session kills its process.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -24,7 +22,7 @@ use images::files;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
-    #[error("the container has not started yet, or is gone: its pod's state says what it waits for")]
+    #[error("the container has not started yet or was removed: check the pod's status for the reason")]
     Unknown,
     #[error("the container is not running")]
     NotRunning,
@@ -67,7 +65,7 @@ impl Runtime {
         let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
         #[expect(
             clippy::disallowed_methods,
-            reason = "its end is awaited right here, unless the caller goes"
+            reason = "the task is awaited here, unless the caller is cancelled"
         )]
         let begun = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
         begun.await.map_err(|error| ExecError::Io(io::Error::other(error)))?

@@ -1,7 +1,5 @@
-//! The sealed copy of our executable that shims and runtime calls are executed from.
-//!
-//! Decides that there is one per agent. A container that reaches /proc/PID/exe of a runtime process finds
-//! a file that nobody can write (CVE-2019-5736).
+//! The agent's single sealed copy of the skein binary, from which shims and OCI runtime calls are executed. A
+//! container that reaches /proc/PID/exe of a runtime process cannot overwrite it (CVE-2019-5736).
 
 use std::fs::File;
 use std::io;

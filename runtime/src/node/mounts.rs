@@ -1,6 +1,5 @@
-//! Mounting and unmounting below our own directories.
-//!
-//! Decides mount options. Must not unmount anything outside the directory it is given.
+//! Mounts and unmounts filesystems below the runtime's directories. Nothing outside the given directory is
+//! ever unmounted.
 
 use std::fs;
 use std::io;
@@ -13,17 +12,17 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::paths::ContainerPaths;
 
-/// The kernel takes one page of options.
+/// The kernel accepts one page of mount options.
 const OPTIONS_MAX: usize = 4000;
 
-/// A container's root: the layers, lowest first, under a fresh writable directory.
+/// Mounts a container's root: the layers, lowest first, under a new writable directory.
 pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths) -> io::Result<()> {
     let plain: Vec<String> = layers.iter().map(|layer| layer.display().to_string()).collect();
     let length: usize = plain.iter().map(|layer| layer.len() + 1).sum();
     if length < OPTIONS_MAX - 1000 {
         return mount_overlay(&plain, paths);
     }
-    // Many layers: name them by descriptor, which is short.
+    // With many layers, refer to them by file descriptor to keep the options short.
     let open = |layer: &PathBuf| fs::File::open(layer).map(OwnedFd::from);
     let descriptors: Vec<OwnedFd> = layers.iter().map(open).collect::<io::Result<_>>()?;
     let named: Vec<String> =
@@ -31,17 +30,17 @@ pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths) -> io::Result<
     mount_overlay(&named, paths)
 }
 
-/// `volatile` spares the syncs of a writable layer that no restart keeps, above all at unmount.
+/// `volatile` skips syncs, especially on unmount, for a writable layer that is discarded on restart.
 fn mount_overlay(layers: &[String], paths: &ContainerPaths) -> io::Result<()> {
     let lower = layers.iter().rev().map(String::as_str).collect::<Vec<_>>().join(":");
     let (upper, work) = (paths.upper(), paths.work());
-    // The upper directory holds whole files under their own names: layers are made of it.
+    // The upper directory must contain whole files under their own names, because layers are built from it.
     let options = format!(
         "lowerdir={lower},upperdir={},workdir={},redirect_dir=off,metacopy=off",
         upper.display(),
         work.display()
     );
-    // Device files of an image are never devices here.
+    // Device files in an image must not work as devices.
     let mount_with = |options: &str| {
         mount(Some("overlay"), &paths.rootfs(), Some("overlay"), MsFlags::MS_NODEV, Some(options))
     };
@@ -56,13 +55,13 @@ pub(super) fn tmpfs(target: &Path, options: &str) -> io::Result<()> {
     Ok(mount(Some("tmpfs"), target, Some("tmpfs"), flags, Some(options))?)
 }
 
-/// Binds an open file or directory to an existing target of the same kind.
+/// Bind-mounts an open file or directory onto an existing target of the same type.
 pub(super) fn bind(source: &OwnedFd, target: &Path) -> io::Result<()> {
     let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
     Ok(mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
-/// Opens a path only to name it.
+/// Opens a path only as a reference (`O_PATH`).
 pub(super) fn handle(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     Ok(nix::fcntl::open(path, flags, nix::sys::stat::Mode::empty())?)
@@ -80,7 +79,7 @@ pub(super) fn unmount_below(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Detaches, so that a straggler with a file open holds nobody up. Absence is success.
+/// Unmounts lazily, so that an open file cannot block it. It is not an error if nothing is mounted.
 pub(super) fn unmount(target: &Path) -> io::Result<()> {
     match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
@@ -88,7 +87,7 @@ pub(super) fn unmount(target: &Path) -> io::Result<()> {
     }
 }
 
-/// The mount table writes blanks and backslashes as three octal digits.
+/// The mount table escapes whitespace and backslashes as three octal digits.
 fn unescape(field: &str) -> PathBuf {
     use std::os::unix::ffi::OsStringExt;
     let (mut bytes, mut rest) = (Vec::new(), field.as_bytes());

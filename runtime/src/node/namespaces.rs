@@ -1,7 +1,5 @@
-//! The namespaces that a pod's containers share: network, host name, IPC; pinned by bind mounts.
-//!
-//! Decides what is shared. A pinned namespace outlives any container and any shim, so no pause container
-//! is needed. Addresses and routes are the network fabric's; only `lo` is brought up here.
+//! The network, UTS and IPC namespaces that a pod's containers share. Bind mounts keep them alive, so no
+//! pause container is needed. Only `lo` is brought up here; netfabric configures addresses and routes.
 
 use std::fs::File;
 use std::io;
@@ -113,7 +111,7 @@ fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
             .name("namespaces".into())
             .spawn_scoped(scope, work)?
             .join()
-            .map_err(|_| io::Error::other("the thread that makes namespaces panicked"))
+            .map_err(|_| io::Error::other("the thread that creates namespaces panicked"))
     });
     joined?
 }

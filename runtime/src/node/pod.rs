@@ -1,7 +1,5 @@
-//! One pod as this agent knows it: its shim, its containers' states.
-//!
-//! Decides how news changes states: an exit is never overwritten by an older "running". Holds the lock
-//! that keeps two structural changes of one pod apart; does no IO.
+//! The in-memory state of one pod: its shim, its containers' states, and the lock that serializes changes to
+//! it. An older "running" event never overwrites an exit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,5 @@
-//! Everything on disk and in the mount table that a container needs before its runtime is called.
-//!
-//! Decides the order of steps, so that the record of an attempt is there before anything it must clean
-//! up. Blocks; called off the async threads.
+//! Prepares a container's files and mounts before the OCI runtime is called. The attempt is recorded before
+//! anything that needs cleanup is created. All calls block.
 
 use std::fs;
 use std::io;
@@ -34,9 +32,9 @@ pub enum PrepareError {
     Cgroup(#[from] CgroupError),
     #[error("{action}: {source}")]
     Io { action: &'static str, source: io::Error },
-    #[error("the image's /{name} is not a directory but a symlink or file; such images are refused")]
+    #[error("invalid image: /{name} must be a directory, not a symlink or file")]
     UnsafeRoot { name: &'static str },
-    #[error("working directory {path:?} cannot be made in the image: {source}")]
+    #[error("cannot create the working directory {path:?} in the image: {source}")]
     WorkingDir { path: String, source: io::Error },
 }
 
@@ -64,7 +62,7 @@ pub(super) fn prepare(
     let paths = pod_paths.container(&spec.name, spec.attempt);
     let (layers, image) = inner.images.unpacked(&spec.image)?;
     let is_new = !paths.kept().is_dir();
-    make_directories(&pod_paths, &paths, spec).map_err(at("make the container's directories"))?;
+    make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let (image_name, attempt) = (spec.image_name.clone(), spec.attempt);
     let mounts =
@@ -74,7 +72,7 @@ pub(super) fn prepare(
     let root = mount_root(&layers, &paths, spec, &image)?;
     let mut binds = pod_binds(&pod_paths, spec);
     if let Some(target) = spec.message_path.clone() {
-        files::replace(&paths.message(), b"", 0o666).map_err(at("make the file of its last message"))?;
+        files::replace(&paths.message(), b"", 0o666).map_err(at("create the termination message file"))?;
         binds.push(BindMount { source: paths.message(), target, read_only: false });
     }
     binds.extend(volumes::resolve(&pod_paths, &paths, spec)?);
@@ -151,7 +149,7 @@ fn mount_root(
 ) -> Result<OwnedFd, PrepareError> {
     let empty = [paths.attempt.join("empty")];
     let layers = if layers.is_empty() {
-        files::open_dir(&empty[0]).map_err(at("make the container's directories"))?;
+        files::open_dir(&empty[0]).map_err(at("create the container's directories"))?;
         &empty
     } else {
         layers

@@ -1,7 +1,6 @@
-//! Giving back what a pod that has ended for good still holds; what people ask for later stays.
-//!
-//! Decides what stays: the pod's record, its logs, and how each container ended. A mark is written first,
-//! so that an agent that starts later finishes the work and never takes the pod for one whose shim was lost.
+//! Releases the resources of a terminated pod, keeping its record, logs and exit statuses. A marker is
+//! written first, so that a restarted agent finishes the work and does not mistake the pod for one that lost
+//! its shim.
 
 use std::io;
 use std::sync::Arc;
@@ -28,7 +27,7 @@ impl Runtime {
 
 /// The caller holds the pod's lock, or is the only one who knows the pod.
 pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
-    files::replace(&pod.paths.released(), b"", 0o600).map_err(at(uid, "mark it as ended"))?;
+    files::replace(&pod.paths.released(), b"", 0o600).map_err(at(uid, "mark it as terminated"))?;
     end_shim(inner, pod, uid).await?;
     adopt::settle_ends(inner, pod, uid);
     let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());

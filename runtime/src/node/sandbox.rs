@@ -1,7 +1,6 @@
-//! Making and removing a pod's sandbox: directories, /etc files, pinned namespaces, shim.
-//!
-//! Decides the order: everything a shim needs before the shim, the record of the pod first of all, so
-//! that a crash leaves nothing unknown. Both operations may be repeated at any point.
+//! Creates and removes a pod's sandbox: directories, /etc files, namespaces and shim. The pod's record is
+//! written first, so a crash leaves nothing untracked, and the shim starts last. Both operations are
+//! idempotent.
 
 use std::fmt::Write;
 use std::io;
@@ -88,7 +87,7 @@ pub(super) fn at(uid: &PodUid, action: &'static str) -> impl FnOnce(io::Error) -
 fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     let uid = &spec.uid;
     write_files(inner, spec).map_err(at(uid, "write its files"))?;
-    namespaces::pin(&inner.paths, spec).map_err(at(uid, "make its namespaces"))?;
+    namespaces::pin(&inner.paths, spec).map_err(at(uid, "create its namespaces"))?;
     let shm = inner.paths.pod(uid).shm();
     // Again after a lost shim: what the old containers left in it goes with them.
     mounts::unmount(&shm)

@@ -1,4 +1,4 @@
-//! The terminal of a process in a container, from outside.
+//! The agent's end of a container process's terminal.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,7 +1,7 @@
-//! The files of a ConfigMap's or a similar volume, all replaced at once.
+//! Atomically updates the files of a ConfigMap or similar volume.
 //!
-//! Decides the layout, which is Kubernetes': the files lie in a directory with a number, `..data` leads there, and the names that
-//! containers see lead through `..data`. Who reads while they are replaced sees the old ones or the new ones.
+//! The layout is the kubelet's: the files are in a numbered directory, `..data` is a symlink to it, and the
+//! visible names are symlinks through `..data`. Readers see either the old files or the new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};

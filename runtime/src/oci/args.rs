@@ -1,6 +1,5 @@
-//! The command line of `skein oci`, a subset of crun's and runc's.
-//!
-//! Decides what is understood. Written by hand: clap would cost a millisecond in each operation.
+//! Parses the command line of `skein oci`, a subset of crun's and runc's. It avoids clap, which would add a
+//! millisecond to every operation.
 
 use std::path::PathBuf;
 
@@ -44,18 +43,18 @@ struct Options {
 pub(super) fn parse(args: impl IntoIterator<Item = String>) -> Result<Invocation, String> {
     let options = read_options(args)?;
     let mut words = options.words.into_iter();
-    let command = words.next().ok_or("a command is needed: create, start, exec, kill, delete or state")?;
-    let id = words.next().ok_or_else(|| format!("{command}: a container id is needed"))?;
+    let command = words.next().ok_or("a command is required: create, start, exec, kill, delete or state")?;
+    let id = words.next().ok_or_else(|| format!("{command}: a container ID is required"))?;
     let command = match command.as_str() {
         "create" => Command::Create {
             id,
-            bundle: options.bundle.ok_or("create: --bundle is needed")?,
+            bundle: options.bundle.ok_or("create: --bundle is required")?,
             files: options.files,
         },
         "start" => Command::Start { id },
         "exec" => Command::Exec {
             id,
-            process: options.process.ok_or("exec: --process is needed")?,
+            process: options.process.ok_or("exec: --process is required")?,
             files: options.files,
         },
         "kill" => Command::Kill { id, signal: words.next().unwrap_or_else(|| "TERM".to_owned()) },
@@ -63,7 +62,7 @@ pub(super) fn parse(args: impl IntoIterator<Item = String>) -> Result<Invocation
         "state" => Command::State { id },
         other => return Err(format!("unknown command {other:?}")),
     };
-    let root = options.root.ok_or("--root is needed")?;
+    let root = options.root.ok_or("--root is required")?;
     Ok(Invocation { root, log: options.log, command })
 }
 
@@ -75,7 +74,7 @@ fn read_options(args: impl IntoIterator<Item = String>) -> Result<Options, Strin
             Some((name, value)) if name.starts_with("--") => (name.to_owned(), Some(value.to_owned())),
             _ => (arg, None),
         };
-        let mut value = || inline.clone().or_else(|| args.next()).ok_or(format!("{name} needs a value"));
+        let mut value = || inline.clone().or_else(|| args.next()).ok_or(format!("{name} requires a value"));
         match name.as_str() {
             "--root" => options.root = Some(value()?.into()),
             "--log" => options.log = Some(value()?.into()),
@@ -116,7 +115,7 @@ mod tests {
     fn gaps_are_named() {
         assert!(read("create --bundle /b c").unwrap_err().contains("--root"));
         assert!(read("--root /r create c").unwrap_err().contains("--bundle"));
-        assert!(read("--root /r start").unwrap_err().contains("id"));
+        assert!(read("--root /r start").unwrap_err().contains("container ID"));
         assert!(read("--root /r start c --what").unwrap_err().contains("--what"));
     }
 }

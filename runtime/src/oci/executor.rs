@@ -1,8 +1,8 @@
-//! The last step inside the container: find the program, confine further processes, exec.
+//! The last step inside the container: find the program, apply seccomp to exec processes, and exec.
 //!
-//! Decides what "not found" and "not executable" mean, by asking the kernel as the container's user
-//! (libcontainer's own check wants the world's execute bit). Runs in the container: must not rely on
-//! anything of the host.
+//! The kernel is asked, as the container's user, whether the program is executable, because libcontainer's
+//! own check requires the world execute bit. This code runs in the container and cannot use anything from the
+//! host.
 
 use std::ffi::{CString, NulError};
 use std::path::Path;
@@ -85,7 +85,7 @@ fn find(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidationError
         }
     }
     Err(error(match seen {
-        Some(path) => format!("{path:?} {NOT_EXECUTABLE_TEXT}: it is no program that this user may run"),
+        Some(path) => format!("{path:?} {NOT_EXECUTABLE_TEXT}: it is not a file that this user may execute"),
         None => format!("{name:?} {NOT_FOUND_TEXT}: check the command, the image and its PATH"),
     }))
 }

@@ -1,7 +1,5 @@
-//! One container as its shim knows it: its process, its output, its end.
-//!
-//! Decides what is recorded about an exit and in which order: output first, then the exit file, then the
-//! news of it.
+//! The shim's state for one container: its process, output and exit. On exit, it flushes the output, then
+//! writes the exit file, then sends the event.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,8 +1,6 @@
-//! A container's log file in the CRI format, rotated by size.
-//!
-//! Decides line splitting and rotation: `TIME stdout|stderr F|P TEXT`. Must not hold more than one
-//! unfinished line of bounded length per stream, and must not stop a container because a disk is full:
-//! what cannot be written is dropped.
+//! Writes and rotates a container's log in the CRI format: `TIME stdout|stderr F|P TEXT`. It buffers at most
+//! one size-limited partial line per stream. On a full disk, output is dropped so that the container keeps
+//! running.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

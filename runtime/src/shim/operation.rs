@@ -1,7 +1,5 @@
-//! One call of the OCI runtime: its command line, its time limit, its outcome.
-//!
-//! Decides how a child's end becomes an answer. The built-in runtime is our own executable (the sealed
-//! copy the shim itself runs from); any other program with crun's command line takes its place.
+//! One invocation of the OCI runtime: its command line, timeout and result. The built-in runtime is the
+//! sealed binary that the shim itself runs from; any program with crun's command line can replace it.
 
 use std::fs::File;
 use std::io;
@@ -152,7 +150,8 @@ impl Operation {
             return Ok(None);
         }
         let text = std::fs::read_to_string(&self.pid_file).map_err(|error| Refusal::Io(error.to_string()))?;
-        let pid = text.trim().parse().map_err(|_| Refusal::Io(format!("pid file says {text:?}")))?;
+        let pid =
+            text.trim().parse().map_err(|_| Refusal::Io(format!("invalid pid file content {text:?}")))?;
         Ok(Some(Pid::from_raw(pid)))
     }
 
@@ -164,6 +163,6 @@ impl Operation {
             let value: serde_json::Value = serde_json::from_slice(line).ok()?;
             value["msg"].as_str().map(str::to_owned)
         });
-        line.unwrap_or_else(|| format!("the OCI runtime's {} ended with code {code}", self.kind.verb()))
+        line.unwrap_or_else(|| format!("the OCI runtime's {} exited with code {code}", self.kind.verb()))
     }
 }

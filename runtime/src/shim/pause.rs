@@ -1,7 +1,5 @@
-//! The first process of the PID namespace that a pod's containers share, where they do (`shareProcessNamespace`).
-//!
-//! Reaps whom the containers leave behind, outlives each of them, and ends with its shim. Decides what it may reach, which is
-//! nothing: a container that may trace others (CAP_SYS_PTRACE) must gain nothing by it.
+//! PID 1 of a pod with `shareProcessNamespace`. It reaps orphans, outlives the containers, and exits with its
+//! shim. It has access to nothing, so a container with CAP_SYS_PTRACE gains nothing by tracing it.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -42,9 +40,9 @@ impl Pause {
         setns(&own, CloneFlags::CLONE_NEWPID)?;
         let mut child = child?;
         let (Some(shim), Some(mut ready)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(io::Error::other("a process without its pipes"));
+            return Err(io::Error::other("the pause process has no pipes"));
         };
-        ready.read_exact(&mut [0]).map_err(|_| io::Error::other("the pod's first process did not begin"))?;
+        ready.read_exact(&mut [0]).map_err(|_| io::Error::other("the pod's pause process did not start"))?;
         files::remove_file(link)?;
         symlink(format!("/proc/{}/ns/pid", child.id()), link)?;
         let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);

@@ -1,7 +1,5 @@
-//! What agent and shim say to each other: one JSON document per SOCK_SEQPACKET message.
-//!
-//! Decides the wire form only. Fields may be added, never change their meaning: an agent talks to shims
-//! that an older agent started.
+//! The protocol between agent and shim: one JSON document per SOCK_SEQPACKET message. An agent talks to shims
+//! started by older agents, so fields may be added but must never change their meaning.
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -142,7 +140,7 @@ pub(crate) struct ContainerReport {
 pub enum Refusal {
     #[error("no such container in this pod's shim")]
     UnknownContainer,
-    #[error("the container is there already; remove it first")]
+    #[error("the container already exists; remove it first")]
     Exists,
     #[error("the container is not running")]
     NotRunning,

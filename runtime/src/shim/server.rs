@@ -1,7 +1,7 @@
-//! The shim's loop: requests in, children reaped, output copied, news out.
+//! The shim's event loop: it serves requests, reaps children, copies output and sends events.
 //!
-//! Decides which child is whose: a runtime call, a container's first process, an exec'd one, or an orphan
-//! that only has to be reaped. One thread; nothing here waits for anything but poll.
+//! A child is an OCI runtime call, a container's main process, an exec process, or an orphan that only needs
+//! reaping. The loop is single-threaded and blocks only in `poll`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ use crate::clock;
 use crate::ids::ContainerName;
 use crate::paths::SHARED_PID;
 
-/// Without anything to do for this long the shim gives back the memory that it can get again.
+/// After being idle for this long, the shim returns reclaimable memory to the kernel.
 const REST: Duration = Duration::from_millis(100);
 
 pub(super) struct Server {
@@ -38,9 +38,10 @@ pub(super) struct Server {
     containers: BTreeMap<ContainerName, Container>,
     operations: BTreeMap<Pid, Operation>,
     sessions: BTreeMap<Pid, Session>,
-    /// Where the containers share their processes.
+    /// The pause process, if the containers share a PID namespace.
     pause: Option<Pause>,
-    /// Ends of processes whose pid no answered call has named yet. Emptied when no call is under way.
+    /// Exits of processes whose PID no finished runtime call has reported yet. Cleared when no call is in
+    /// progress.
     early: Vec<(Pid, End)>,
     buffer: Vec<u8>,
     quit: bool,
@@ -66,7 +67,7 @@ enum Ready {
     ViewerGone(ContainerName, RawFd),
 }
 
-/// An answer, and the descriptor that goes with it.
+/// A response, with an optional file descriptor.
 struct Told {
     answer: Answer,
     fd: Option<OwnedFd>,
@@ -151,7 +152,7 @@ impl Server {
         }
         let mut polled = poll(&mut fds, self.timeout());
         if polled == Ok(0) && self.operations.is_empty() {
-            // There is a shim for each pod, and nearly all of them wait nearly always: as the last thing before that.
+            // Every pod has a shim and most are idle, so release memory just before a long wait.
             crate::sys::give_memory_back();
             polled = poll(&mut fds, PollTimeout::NONE);
         }
@@ -174,7 +175,7 @@ impl Server {
             return PollTimeout::try_from(REST).unwrap_or(PollTimeout::MAX);
         };
         let left = next.saturating_duration_since(clock::monotonic());
-        // A call killed for its time is reaped soon: do not spin until then.
+        // A call that was killed on timeout is reaped soon. Do not busy-wait until then.
         PollTimeout::try_from(left.max(Duration::from_millis(20))).unwrap_or(PollTimeout::MAX)
     }
 
@@ -192,7 +193,7 @@ impl Server {
             Ok(Some((request, fds))) => {
                 let asker = (connection, request.id);
                 match self.call(asker, request.call, fds) {
-                    // Answered when the runtime call has ended.
+                    // The response is sent when the runtime call finishes.
                     Ok(None) => {}
                     Ok(Some(answer)) => self.reply(asker, Ok(answer)),
                     Err(refusal) => self.reply(asker, Err(refusal)),
@@ -203,7 +204,7 @@ impl Server {
         }
     }
 
-    /// The agent is gone: nobody reads its execs' output any more.
+    /// Handles an agent's disconnect, after which nobody reads the output of its exec processes.
     fn hang_up(&mut self, connection: u64) {
         self.connections.remove(&connection);
         for (pid, _) in self.sessions.iter().filter(|(_, session)| session.connection == connection) {
@@ -254,7 +255,7 @@ impl Server {
                 let found = self.sessions.iter().find(|(_, known)| known.session == session);
                 let pid = *found.ok_or(Refusal::NotRunning)?.0;
                 if signal == libc::SIGKILL {
-                    // What it started and did not take out of its group goes with it, as with a terminal that is closed.
+                    // Kill the whole process group, as closing a terminal would.
                     let _ = nix::sys::signal::killpg(pid, Signal::SIGKILL);
                 }
                 send_signal(pid, signal)
@@ -346,10 +347,10 @@ impl Server {
             }
         });
         if let (Err(_), Kind::Delete { name }) = (&answer, &operation.kind) {
-            // Its id is never used again, so a leftover of the runtime's is in nobody's way.
+            // The ID is never reused, so any state that the runtime left behind is harmless.
             self.containers.retain(|known, container| known != name || container.is_running());
         }
-        // The answer comes before the news of the process's end, which may be here already.
+        // Respond before sending the exit event, because the process may already have exited.
         self.reply(operation.asker, answer);
         if let Some(pid) = pid {
             self.catch_up(pid);
@@ -383,7 +384,7 @@ impl Server {
         }
     }
 
-    /// A process that ended before we knew that it was one of ours.
+    /// Handles a process that exited before its PID was known.
     fn catch_up(&mut self, pid: Pid) {
         if let Some(at) = self.early.iter().position(|(known, _)| *known == pid) {
             let (_, end) = self.early.remove(at);
@@ -396,7 +397,7 @@ impl Server {
             self.tell(connection, &Message::SessionExited { session, code: end.code });
             return;
         }
-        // Its containers die with it, and the next one needs another.
+        // The containers die with the pause process, and the next container needs a new one.
         if self.pause.take_if(|pause| pause.pid == pid).is_some() {
             return;
         }
@@ -423,7 +424,7 @@ impl Server {
         self.tell_with(asker.0, &Message::Reply { id: asker.1, answer }, &fds);
     }
 
-    /// An agent that does not read is cut off; it finds everything again by `Status`.
+    /// Sends a message. An agent that does not read is disconnected, and resynchronizes with `Status`.
     fn tell(&mut self, connection: u64, message: &Message) {
         self.tell_with(connection, message, &[]);
     }

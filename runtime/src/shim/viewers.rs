@@ -1,6 +1,5 @@
-//! Clients that are attached to a container's output.
-//!
-//! Decides that nothing is lost to them: while one is behind, the container's output is not read further, as behind any pipe.
+//! Clients attached to a container's output. No output is dropped: a slow client applies backpressure to the
+//! container, as a pipe would.
 
 use std::fs::File;
 use std::io::{self, Write};

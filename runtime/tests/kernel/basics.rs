@@ -1,4 +1,4 @@
-//! Run to completion, and what a process is given.
+//! Tests of running a container to completion, and of its process environment.
 
 use std::time::Duration;
 

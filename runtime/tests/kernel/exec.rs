@@ -1,4 +1,4 @@
-//! Further processes in a running container.
+//! Tests of exec in a running container.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! A host for one test: private mounts, directories, cgroup parent; checks at the end that nothing is left.
+//! A test host with private mounts, directories and parent cgroup. At the end it checks that nothing has
+//! leaked.
 
 use std::fs;
 use std::path::{Path, PathBuf};

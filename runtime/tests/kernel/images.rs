@@ -1,4 +1,4 @@
-//! Tiny OCI archives made from Debian's static busybox (package busybox-static).
+//! Tiny OCI archives built from Debian's busybox-static package.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Memory, processes, CPU.
+//! Tests of memory, process and CPU limits.
 
 use runtime::state::ExitReason;
 

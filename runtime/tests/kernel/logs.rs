@@ -1,4 +1,4 @@
-//! Reading logs: whole, tail, since, limits, follow across rotations.
+//! Tests of reading logs: tail, since, limits, and following across rotations.
 
 use runtime::LogOptions;
 use runtime::spec::ContainerSpec;

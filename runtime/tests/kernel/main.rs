@@ -1,7 +1,7 @@
-//! The runtime against the real kernel: real containers, as root, on this machine.
+//! Tests of the runtime with real containers. They require root.
 //!
-//! Every test has its own mount namespace, data directory and cgroup parent, and removes them; leftovers
-//! of killed runs are removed at the next start. Nothing of the machine's own is touched.
+//! Every test creates and removes its own mount namespace, data directory and parent cgroup. Leftovers of
+//! killed runs are removed by the next run.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking, its helpers as well")]
 

@@ -1,4 +1,4 @@
-//! What the containers of a pod share, what is removed, how fast it goes.
+//! Tests of pods: what their containers share, cleanup, and speed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

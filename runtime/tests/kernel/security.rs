@@ -1,4 +1,4 @@
-//! What a container may not do.
+//! Tests of container confinement.
 
 use ::images::UnpackError;
 use runtime::{PrepareError, StartError};

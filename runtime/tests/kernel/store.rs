@@ -1,4 +1,4 @@
-//! The image store: good archives, bad ones, crashes, garbage.
+//! Tests of the image store: valid and invalid archives, crashes and garbage collection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Agents and shims that are killed.
+//! Tests that kill agents and shims.
 
 use std::time::Duration;
 

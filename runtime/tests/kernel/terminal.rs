@@ -1,4 +1,4 @@
-//! Terminals, and clients at a container's first process.
+//! Tests of terminals and attach.
 
 use runtime::spec::ExecSpec;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};

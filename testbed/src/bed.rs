@@ -1,7 +1,8 @@
-//! A bed: a switch, its hosts, the outside; made, cut into parts, healed, taken down.
+//! A testbed (`Bed`): a virtual switch, its hosts and an external network, which tests can partition and
+//! heal.
 //!
-//! Decides names and addresses. Must leave nothing behind: its processes end with the bed's own (a socket closes),
-//! namespaces with the processes, and a later bed clears what only a clean end can clear.
+//! It leaves nothing behind. Its processes exit when the owning process closes a socket, its namespaces go
+//! with them, and the next testbed removes whatever an unclean exit left.
 
 pub mod cgroups;
 mod config;
@@ -35,28 +36,28 @@ static BEDS: AtomicU32 = AtomicU32::new(0);
 /// A bed cannot be made or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum BedError {
-    #[error("hosts need root: run this with sudo")]
+    #[error("test hosts require root: run this with sudo")]
     NotRoot,
-    #[error("{wanted} hosts: a bed has 1 to {MOST_HOSTS}")]
+    #[error("cannot create {wanted} hosts: a testbed has 1 to {MOST_HOSTS}")]
     HostCount { wanted: usize },
-    #[error("{0} belongs to a bed that runs (pid {1}): end it, or give another directory")]
+    #[error("{0} is in use by a running testbed (pid {1}): stop it, or use another directory")]
     InUse(PathBuf, i32),
     #[error(
-        "{path} is on {kind}, where hosts' data would not survive or overlays be refused: give a directory on a disk"
+        "{path} is on {kind}, which is not persistent or does not support overlayfs: use a directory on a disk"
     )]
     NotOnDisk { path: PathBuf, kind: &'static str },
-    #[error("{0} is neither empty nor an earlier bed's: give a directory that may be wiped")]
+    #[error("{0} is not empty and is not a testbed directory: use a directory that can be wiped")]
     Foreign(PathBuf),
-    #[error("the bed's directory must not contain ',', ':' or '\\': {0}")]
+    #[error("the testbed directory must not contain ',', ':' or '\\': {0}")]
     BadPath(PathBuf),
     #[error("no testbed binary next to {0}: build it (cargo build -p testbed) or set TESTBED_BIN")]
     NoProgram(PathBuf),
-    #[error("there is no host {0} in this bed")]
+    #[error("there is no host {0} in this testbed")]
     NoHost(String),
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
     #[error(
-        "cannot make a namespace: {0}; this needs CAP_SYS_ADMIN and a kernel with net, pid, uts and ipc namespaces"
+        "cannot create a namespace: {0}; this needs CAP_SYS_ADMIN and a kernel with net, pid, uts and ipc namespaces"
     )]
     Namespace(io::Error),
     #[error(transparent)]
@@ -185,11 +186,11 @@ impl Drop for Bed {
     fn drop(&mut self) {
         for host in &self.hosts {
             if let Err(error) = host.end() {
-                tracing::warn!(host = host.name(), %error, "the host did not end cleanly");
+                tracing::warn!(host = host.name(), %error, "the host did not shut down cleanly");
             }
         }
         if let Err(error) = cgroups::remove_run(&self.shared.run) {
-            tracing::warn!(%error, "cgroups of the bed are left");
+            tracing::warn!(%error, "cannot remove the testbed's cgroups");
         }
         if !self.shared.config.keep {
             for host in &self.hosts {

@@ -1,6 +1,5 @@
-//! The figures that users compare: how fast work starts, how fast a dead machine's work is back, what an idle agent costs.
-//!
-//! Decides what is measured and how (docs/benchmarks.md). It must not judge: figures go out, people compare them in one run.
+//! The benchmarks in docs/benchmarks.md, such as startup time, failover time and idle overhead. They print
+//! results and enforce no thresholds.
 
 mod builds;
 mod containers;
@@ -28,29 +27,28 @@ const KNOWN: [&str; 12] = [
 ];
 
 /// What can be named, for people.
-pub const PARTS: &str = "\
-Parts:
-  start      a Deployment of one replica, from apply to Running
-  scale      1 to 30 replicas over three hosts
-  run        'run --rm' of true, and fifty containers on one host, beside podman
-  build      a Dockerfile without cache, after a change and unchanged, beside buildah
-  registry   a push and a pull of 200 MB, beside docker-registry
-  idle       memory, CPU and store writes of an agent at rest
-  busy       false deaths while both cores are busy for two minutes
-  follower   a follower's host is killed, until its pods run elsewhere
-  leader     the same with the leader's, and until writes are back
-  network    TCP through a VIP, DNS beside unbound, a load balancer's move, 10,000 services
-  ingress    requests a second through the proxy, beside nginx
-  crowd      as busy, with ten hosts; only when named
-Parts after 'store':
-  writes, reads, local   operations a second and their 99th percentile
-  memory                 resident memory after each of these, and with as many keys in both
-  kills                  until writes are back after a kill
-  restart                a member with a million objects, and one that was away; only when named
-  observers              what machines that do not vote cost; only when named.
-                         With a NUMBER, for longer and nothing else
-  ours                   without etcd
-  NUMBER                 so many clients at once, instead of 1, 16, 64 and 256";
+pub const PARTS: &str = "Benchmarks:
+  start      time from applying a one-replica Deployment to Running
+  scale      scaling from 1 to 30 replicas on three hosts
+  run        'run --rm' of true, and fifty containers on one host, compared with podman
+  build      image builds (uncached, after a change, unchanged), compared with buildah
+  registry   push and pull of 200 MB, compared with docker-registry
+  idle       memory, CPU and store writes of an idle agent
+  busy       nodes wrongly declared dead while both cores are busy for two minutes
+  follower   time from killing a follower's host until its pods run elsewhere
+  leader     the same for the leader, and the time until writes succeed again
+  network    TCP through a VIP, DNS compared with unbound, load balancer failover, 10,000 services
+  ingress    requests per second through the proxy, compared with nginx
+  crowd      like busy, with ten hosts; runs only when named
+Arguments after 'store':
+  writes, reads, local   operations per second and 99th percentile latency
+  memory                 resident memory after each of these, and with equal key counts
+  kills                  time until writes succeed after the leader is killed
+  restart                restart and catch-up with a million objects; runs only when named
+  observers              overhead of non-voting nodes; runs only when named.
+                         With a NUMBER, runs longer and measures nothing else
+  ours                   skip etcd
+  NUMBER                 number of concurrent clients, instead of 1, 16, 64 and 256";
 
 /// A bench could not be done.
 #[derive(Debug, thiserror::Error)]
@@ -63,9 +61,9 @@ pub enum BenchError {
     Http(#[from] HttpError),
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    #[error("{what} within {limit:?}: it was not reached; the agents' logs are in {}", logs.display())]
+    #[error("timed out after {limit:?} waiting for: {what}; the agents' logs are in {}", logs.display())]
     Late { what: String, limit: Duration, logs: PathBuf },
-    #[error("no such bench: {0}\n{PARTS}")]
+    #[error("no such benchmark: {0}\n{PARTS}")]
     Unknown(String),
 }
 
@@ -144,7 +142,7 @@ impl Cluster {
             host.start_agent()?;
         }
         let first = cluster.host(0);
-        cluster.wait("the first agent has its socket", || {
+        cluster.wait("the first agent's socket", || {
             Ok(first.run(["test", "-S", "/run/skein/agent.sock"])?.success())
         })?;
         cluster.wait("init", || Ok(first.run(["skein", "init"])?.success()))?;
@@ -214,7 +212,7 @@ impl Cluster {
     /// Deletes a deployment and waits until its pods are gone.
     pub fn remove(&self, app: &str) -> Result<(), BenchError> {
         self.api(0).delete(&format!("{}/{app}", start::DEPLOYMENTS))?;
-        self.wait("the pods to go", || {
+        self.wait("the pods to be deleted", || {
             let list =
                 self.api(0).get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}"))?;
             Ok(list["items"].as_array().is_some_and(Vec::is_empty))

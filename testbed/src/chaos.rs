@@ -1,7 +1,7 @@
-//! The store on real processes: clients hop between agents that are killed, paused and cut off by a seed; what they were told is
-//! judged afterwards by the same models as the simulator's.
+//! Chaos test of the store on real processes. Clients switch between agents while seeded faults kill, pause
+//! and partition them. The history is then verified by the simulator's checkers.
 //!
-//! Decides how long, and when a cluster counts as whole again. A failed run is kept as a file that `testbed judge` reads.
+//! The history of a failed run is saved to a file that `testbed judge` can check again.
 
 mod clients;
 mod cluster;
@@ -31,7 +31,7 @@ pub enum ChaosError {
     Host(#[from] HostError),
     #[error("{path}: {cause}", path = path.display())]
     File { path: PathBuf, cause: std::io::Error },
-    #[error("{what}: not within {limit:?}")]
+    #[error("{what}: timed out after {limit:?}")]
     Late { what: String, limit: Duration },
     #[error("seed {seed}: {what}; the history is in {path}", path = path.display())]
     Wrong { seed: u64, what: String, path: PathBuf },
@@ -93,11 +93,11 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     if let Some(first) = wrong.first() {
         let path = config.directory.join(format!("history-{}.json", config.seed));
         save(&history, &path)?;
-        let what = format!("{} findings, the first: {first}", wrong.len());
+        let what = format!("{} violations, the first: {first}", wrong.len());
         return Err(ChaosError::Wrong { seed: config.seed, what, path });
     }
     let text = format!(
-        "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; {obeyed:?}; {counts:?}: nothing wrong",
+        "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; {obeyed:?}; {counts:?}: no violations",
         config.seed, config.hosts, cluster.voters, config.seconds
     );
     Ok(Report { text, voter_sets, obeyed })
@@ -129,7 +129,8 @@ fn harm(
     cluster.wait("with everything healed, writes succeed everywhere and all agents list the same", || {
         clients.is_whole()
     })?;
-    cluster.wait("with everything healed, as many vote as in the beginning", || cluster.all_vote())?;
+    cluster
+        .wait("with everything healed, the original number of voters is restored", || cluster.all_vote())?;
     Ok((harm.voting.len(), harm.obeyed))
 }
 

@@ -1,6 +1,4 @@
-//! The clock of everything here that waits or measures, and its tasks and threads: a testbed is all driver, no core.
-//!
-//! Decides nothing. Other modules take time, tasks and threads from here only.
+//! The only module of the testbed that reads clocks and spawns tasks and threads.
 
 use std::io;
 use std::thread::{JoinHandle, Scope};

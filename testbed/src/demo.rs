@@ -1,7 +1,5 @@
-//! The demo: a cluster is formed, real applications run, machines are killed, nothing is lost. Each step is verified.
-//!
-//! Decides the story and when it failed. It acts on the cluster only as a user could: by the `skein` command inside the
-//! hosts and by requests from outside.
+//! The demo: it forms a cluster, runs real applications, kills nodes, and verifies every step. It uses the
+//! cluster only as a user would, through the `skein` command on the hosts and through external requests.
 
 mod application;
 mod cluster;
@@ -81,7 +79,7 @@ pub fn run(config: &DemoConfig) -> ExitCode {
     match story(config, &transcript, begun) {
         Ok(()) => ExitCode::SUCCESS,
         Err(DemoError::Interrupted) => {
-            transcript.note("interrupted; everything is taken down");
+            transcript.note("interrupted; the cluster has been shut down");
             ExitCode::from(INTERRUPTED)
         }
         Err(_) => ExitCode::FAILURE,
@@ -104,7 +102,7 @@ fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result
         }
     }
     told?;
-    transcript.done(&format!("every step held, in {:.1} s", begun.elapsed().as_secs_f64()));
+    transcript.done(&format!("all steps passed in {:.1} s", begun.elapsed().as_secs_f64()));
     if !config.once {
         leave_running(&cluster, config);
     }
@@ -118,9 +116,9 @@ fn steps(cluster: &Cluster<'_>) -> Result<(), DemoError> {
     let applications = application::start(cluster)?;
     cluster.transcript.title("An agent is killed");
     failure::agent(cluster, &applications)?;
-    cluster.transcript.title("The machine that leads is killed");
+    cluster.transcript.title("The leader node is killed");
     let killed = failure::leader(cluster, &applications)?;
-    cluster.transcript.title("The machine comes back");
+    cluster.transcript.title("The node comes back");
     failure::comes_back(cluster, &applications, &killed)
 }
 
@@ -132,7 +130,7 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Bed, Images)
             images.built.map_or("cached".to_owned(), |took| format!("built in {:.0} s", took.as_secs_f64()));
         Ok((how, images))
     })?;
-    let bed = transcript.step("hosts, a switch, an outside", || {
+    let bed = transcript.step("hosts, a switch and an external network", || {
         let mut bed = BedConfig::new("demo", HOSTS, &config.directory);
         let source = images.directory.clone();
         bed.binds = vec![Bind { source, target: IMAGES.into(), writable: false }];
@@ -179,12 +177,12 @@ fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
         let log = cluster.bed.logs(host.name()).unwrap_or_default();
         let mut tail: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
         tail.reverse();
-        cluster.transcript.log(&format!("{}, the last lines of its agent", host.name()), &tail);
+        cluster.transcript.log(&format!("{}, last lines of the agent log", host.name()), &tail);
     }
     record(cluster, directory);
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     cluster.transcript.note(&format!(
-        "the agents' whole logs, and what their kernels held, are in {}/host*/agent.log and kernel.txt",
+        "the full agent logs and kernel network state are in {}/host*/agent.log and kernel.txt",
         directory.display()
     ));
 }
@@ -225,5 +223,5 @@ fn leave_running(cluster: &Cluster<'_>, config: &DemoConfig) {
     while !cluster.stop.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(100));
     }
-    cluster.transcript.note("taking everything down");
+    cluster.transcript.note("shutting down the cluster");
 }

@@ -1,6 +1,5 @@
-//! One host of a bed: booted, plugged in, given commands and an agent, killed.
-//!
-//! Decides the order of a kill: peers see silence first, then everything dies, then its traces go.
+//! One host of a testbed: booting it, running commands and an agent, and killing it. A kill first disconnects
+//! the network, then kills the processes, then cleans up.
 
 mod agent;
 mod command;
@@ -39,7 +38,7 @@ const SKEIN: &str = "/usr/local/bin/skein";
 pub enum HostError {
     #[error("{0} is down: boot it first")]
     Down(String),
-    #[error("{0} is up already")]
+    #[error("{0} is already up")]
     Up(String),
     #[error("{host} did not boot: {reason}")]
     Boot { host: String, reason: String },
@@ -47,7 +46,7 @@ pub enum HostError {
     Io { host: String, what: &'static str, source: io::Error },
     #[error("{host}: cannot start `{command}`: {reason}")]
     NotStarted { host: String, command: String, reason: String },
-    #[error("{host}: the agent does not start: {reason}")]
+    #[error("{host}: the agent did not start: {reason}")]
     Agent { host: String, reason: String },
     #[error("{host}: no skein binary: build it (cargo build -p cli) or set SKEIN_BIN")]
     NoSkein { host: String },

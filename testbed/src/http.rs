@@ -1,6 +1,5 @@
-//! A small HTTP/1.1 client on an agent's unix socket, blocking: what tests and benches ask the API with, without a process per question.
-//!
-//! Decides nothing; it must not be used against anything but our own agents.
+//! A minimal blocking HTTP/1.1 client for an agent's Unix socket, so that tests and benchmarks need no
+//! process per API request. It is meant only for skein agents.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -16,7 +15,7 @@ pub enum HttpError {
     Connect { path: PathBuf, cause: io::Error },
     #[error("the connection broke: {0}")]
     Io(#[from] io::Error),
-    #[error("not an HTTP answer: {0:?}")]
+    #[error("invalid HTTP response: {0:?}")]
     Nonsense(String),
     #[error("{code}: {message}")]
     Refused { code: u16, message: String },

@@ -1,7 +1,6 @@
-//! The demo's images: Debian's nginx and redis, unmodified, as OCI archives in the project's cache.
-//!
-//! Decides what is in them and when they are made anew: the key is the list below. Network only through the machine's
-//! own Debian mirror.
+//! Builds the demo's images, Debian's unmodified nginx and redis, as OCI archives in the project's cache.
+//! They are rebuilt when the recipe below changes. The only network access is to the machine's configured
+//! Debian mirror.
 
 mod archive;
 mod layer;
@@ -54,7 +53,7 @@ pub enum ImageError {
     Mirror(#[from] MirrorError),
     #[error("debootstrap cannot be started: {0}; install the package debootstrap")]
     NoDebootstrap(io::Error),
-    #[error("debootstrap from {mirror} failed; it said last:\n{tail}")]
+    #[error("debootstrap from {mirror} failed; its last output:\n{tail}")]
     Debootstrap { mirror: String, tail: String },
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },

@@ -1,7 +1,8 @@
-//! The init of a host: builds its root, starts what the bed orders, reaps, restarts the agent as systemd would.
+//! A host's init process: it sets up the root, starts commands, reaps children, and restarts the agent as
+//! systemd would.
 //!
-//! Single-threaded, one `poll` loop. Must not outlive the bed: when the control socket closes it exits, and
-//! the kernel ends every process of its pid namespace with it.
+//! It is a single-threaded `poll` loop. It exits when the control socket closes, and the kernel then kills
+//! every process in its PID namespace.
 
 mod root;
 
@@ -119,7 +120,9 @@ impl Init {
             Order::StartAgent { argv, env, restart } => {
                 let log = fds.into_iter().next()?;
                 if self.agent.as_ref().is_some_and(|a| a.pid.is_some()) {
-                    return Some(Report::AgentNotStarted { reason: "the agent runs already".to_owned() });
+                    return Some(Report::AgentNotStarted {
+                        reason: "the agent is already running".to_owned(),
+                    });
                 }
                 let agent = Agent { argv, env, log, restart, pid: None, restart_at: None };
                 Some(self.agent.insert(agent).start())

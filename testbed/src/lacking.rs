@@ -1,7 +1,5 @@
-//! A program on a kernel that lacks something, or on a disk that fails.
-//!
-//! Decides what is taken away. A kernel lacks by a seccomp filter, which every process that the program starts inherits, so
-//! that the answer comes from the kernel, as on a machine whose kernel was built without it.
+//! Runs a program with a simulated missing kernel feature or failing disk. Features are removed with a
+//! seccomp filter, which child processes inherit, so the errors come from the kernel itself.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};

@@ -1,6 +1,5 @@
-//! A fresh cluster for one command of the machine, which reaches it from outside, as any client does.
-//!
-//! Decides nothing: the command's end is the cluster's, and its exit code is the answer.
+//! Runs one command on this machine against a fresh cluster, as an external client. The cluster stops when
+//! the command exits, and its exit code is passed on.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus};

@@ -1,7 +1,8 @@
-//! Clusters to break: hosts made of namespaces on one machine, the demo's images, the demo.
+//! Test clusters made of namespaces on one machine, plus the demo and its images.
 //!
-//! A [`Bed`] is a switch, some [`Host`]s and an outside. Everything it makes lies in namespaces and cgroups of its
-//! own and ends with its process. It must not touch the machine's interfaces, rules, mounts or clock.
+//! A [`Bed`] is a virtual switch, some [`Host`]s and an external network. Everything lives in its own
+//! namespaces and cgroups and ends with the process. The machine's interfaces, firewall rules, mounts and
+//! clock are never touched.
 
 pub mod bed;
 pub mod bench;

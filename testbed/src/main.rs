@@ -1,6 +1,4 @@
-//! The `testbed` binary: parses, runs, prints the error.
-//!
-//! Decides which program this is. `host-init` must start before any thread exists.
+//! The `testbed` binary. `host-init` must start before any thread exists.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -12,7 +10,7 @@ use clap::{Parser, Subcommand};
 use testbed::lacking::Syncs;
 use testbed::{bed, bench, chaos, demo, images, init, lacking, lend};
 
-/// Clusters to break: three hosts on one machine, made of namespaces.
+/// Run multi-host test clusters on one machine, using Linux namespaces.
 #[derive(Debug, Parser)]
 #[command(name = "testbed", version, about, disable_help_subcommand = true)]
 struct Testbed {
@@ -22,53 +20,54 @@ struct Testbed {
 
 #[derive(Debug, Subcommand)]
 enum Subject {
-    /// Three hosts run nginx and redis and carry on when machines are killed.
+    /// Run nginx and redis on a three-node cluster, and kill nodes to show failover.
     Demo {
-        /// End by itself, with exit code 0 only if every step held.
+        /// Exit after the last step, with code 0 only if all steps passed.
         #[arg(long)]
         once: bool,
-        /// When a step fails, leave everything as it is until Ctrl-C.
+        /// If a step fails, keep the cluster running until Ctrl-C.
         #[arg(long)]
         hold: bool,
-        /// Where hosts keep their data and logs [default: .cache/demo].
+        /// Directory for the hosts' data and logs [default: .cache/demo].
         #[arg(long)]
         directory: Option<PathBuf>,
     },
-    /// Make the demo's images, if they are not there, and print where they are.
+    /// Build the demo's images if they are missing, and print their paths.
     Images,
-    /// Measure starts, scaling, failover and idle agents; all, or those named. `store`, and more names, measures the store beside etcd.
+    /// Run the named benchmarks, or all of them. `store` compares the store with etcd.
     #[command(after_help = bench::PARTS)]
     Bench { only: Vec<String> },
-    /// Hurt a cluster by a seed while clients use its store, and judge what they were told.
+    /// Inject random faults while clients use the store, then check the history for consistency.
     ChaosStore {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
-        /// [default: some number]
+        /// Seed for the faults and clients [default: random].
         #[arg(long)]
         seed: Option<u64>,
         #[arg(long, default_value_t = 3)]
         hosts: usize,
-        /// How many of them vote; with fewer than hosts, who votes changes too [default: three of three or four, five of more].
+        /// Number of voters. With fewer voters than hosts, the voters also change during the run [default: 3
+        /// for three or four hosts, otherwise 5].
         #[arg(long)]
         voters: Option<usize>,
-        /// Where hosts keep their data and logs, and a failed run its history [default: .cache/chaos].
+        /// Directory for the hosts' data and logs, and the history of a failed run [default: .cache/chaos].
         #[arg(long)]
         directory: Option<PathBuf>,
     },
-    /// Judge the history of a failed run again.
+    /// Check the saved history of a failed chaos run again.
     Judge { history: PathBuf },
-    /// Three hosts form a cluster for a command of this machine, which finds it by KUBECONFIG; both end together.
+    /// Run a command with KUBECONFIG set to a temporary three-node cluster.
     Lend {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         command: Vec<String>,
-        /// Where hosts keep their data and logs [default: .cache/lend].
+        /// Directory for the hosts' data and logs [default: .cache/lend].
         #[arg(long)]
         directory: Option<PathBuf>,
     },
-    /// A shell inside a host of the demo that runs, or a command there.
+    /// Open a shell or run a command on a host of the running demo.
     Shell {
         host: String,
-        /// [default: bash]
+        /// Command to run [default: bash].
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
         #[arg(long)]
@@ -90,7 +89,7 @@ enum Subject {
     },
     #[command(hide = true)]
     WithoutSync {
-        /// Not before this file is there.
+        /// Fail syncs only once this file exists.
         #[arg(long)]
         once: Option<PathBuf>,
         #[arg(long, value_enum, default_value_t, requires = "once")]
@@ -100,7 +99,7 @@ enum Subject {
     },
     #[command(hide = true)]
     SlowSync {
-        /// As long as this file is there.
+        /// Delay syncs while this file exists.
         #[arg(long)]
         there: PathBuf,
         #[arg(long)]
@@ -179,7 +178,7 @@ fn bench(only: Vec<String>) -> io::Result<()> {
 fn shell(host: &str, command: Vec<String>, directory: PathBuf) -> io::Error {
     let Some(pid) = bed::init_of(&directory, host) else {
         return io::Error::other(format!(
-            "no host {host} runs in {}: start `make demo` first",
+            "host {host} is not running in {}: start `make demo` first",
             directory.display()
         ));
     };

@@ -1,6 +1,5 @@
-//! Network namespaces as descriptors: made, entered by a thread of its own, used by a tool.
-//!
-//! Must not move the caller's own threads: whoever enters a namespace is a thread that ends there.
+//! Creates network namespaces as file descriptors, and runs code or tools in them. A namespace is entered
+//! only by a dedicated thread, never by the caller's.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -16,7 +15,7 @@ use crate::sys;
 pub enum ToolError {
     #[error("{program} cannot be started: {source}; install the package that has it (iproute2, nftables)")]
     Missing { program: &'static str, source: io::Error },
-    #[error("{program} refused:\n{script}\n{complaint}")]
+    #[error("{program} failed:\n{script}\n{complaint}")]
     Refused { program: &'static str, script: String, complaint: String },
 }
 

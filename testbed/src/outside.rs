@@ -1,6 +1,5 @@
-//! The outside of a bed: a network beside the hosts, in no cluster. Clients run here, egress ends here.
-//!
-//! Decides nothing; everything happens on threads and processes inside its namespace.
+//! A testbed's external network: a namespace outside the cluster, where clients run and egress traffic
+//! arrives.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};

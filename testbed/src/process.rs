@@ -1,6 +1,4 @@
-//! What a command gave back, and the threads that collect it.
-//!
-//! Decides how a failed command is told. Knows neither hosts nor namespaces.
+//! Collects a command's output and exit status, and describes failures.
 
 use std::fmt;
 use std::fs::File;
@@ -63,8 +61,8 @@ impl Output {
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            End::Code(code) => write!(f, "ended with code {code}"),
-            End::Signal(signal) => write!(f, "was ended by signal {signal}"),
+            End::Code(code) => write!(f, "exited with code {code}"),
+            End::Signal(signal) => write!(f, "was killed by signal {signal}"),
         }
     }
 }

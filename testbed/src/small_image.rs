@@ -1,6 +1,5 @@
-//! A small image for tests and benches: Debian's static busybox in an OCI archive, made here, the same bytes each time.
-//!
-//! Decides the layout (OCI image specification 1.0: one layer, one configuration, one manifest, one index).
+//! A small reproducible image for tests and benchmarks: Debian's static busybox as a single-layer OCI 1.0
+//! archive.
 
 use std::io::{self, Write};
 use std::path::Path;

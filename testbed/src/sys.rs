@@ -1,6 +1,5 @@
-//! The system calls that std and nix do not wrap safely. The only module with unsafe code.
-//!
-//! Thin wrappers that decide nothing. Each block says why it is sound.
+//! Thin wrappers for system calls that std and nix do not wrap safely. This is the only module with unsafe
+//! code, and each block explains why it is sound.
 #![allow(unsafe_code)]
 
 use std::io;

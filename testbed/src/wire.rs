@@ -1,6 +1,5 @@
-//! What a bed and the init of a host say to each other: JSON in packets, descriptors beside it.
-//!
-//! Decides the messages. Both ends are the same binary, so there is no version.
+//! The protocol between a testbed and a host's init: JSON packets with file descriptors. Both ends are the
+//! same binary, so it has no version.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};

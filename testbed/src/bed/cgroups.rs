@@ -1,6 +1,5 @@
-//! The cgroups of hosts: `/skein-test/RUN/HOST` in every hierarchy, made before and removed after a host.
-//!
-//! Touches nothing outside /skein-test, and kills only processes inside a directory that it removes.
+//! Creates and removes each host's cgroup, `/skein-test/RUN/HOST`, in every hierarchy. It touches nothing
+//! outside /skein-test, and kills only processes in a cgroup that it is removing.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,5 @@
-//! What a bed is asked for, and where the binaries come from.
-//!
-//! Decides defaults and refuses directories that cannot hold a host's data.
+//! A testbed's configuration, its defaults, and the location of the binaries. Directories that cannot hold a
+//! host's data are rejected.
 
 use std::env;
 use std::fs;

@@ -1,6 +1,5 @@
-//! The state file of a bed: who owns its directory, which processes and cgroups are its.
-//!
-//! Decides what a later bed may kill and delete: only processes whose start time matches, only what a bed made.
+//! A testbed's state file, which records the owner of its directory and its processes and cgroups. A later
+//! testbed cleans up only what is recorded, and kills a process only if its start time matches.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,5 @@
-//! The switch of a bed: a bridge in a network namespace of its own, a port per host and one for the outside.
-//!
-//! Decides what passes between ports. Who is cut off sees silence: no reset, no unreachable, no lost link.
+//! The virtual switch: a bridge in its own network namespace, with a port for each host and one for the
+//! external network. A partition drops packets silently, with no reset, ICMP error or link loss.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

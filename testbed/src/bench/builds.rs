@@ -1,4 +1,4 @@
-//! One Dockerfile by `skein build` and by `buildah bud`, on one host: from nothing, after a change, and unchanged.
+//! Compares `skein build` with `buildah bud` on one host: uncached, after a change, and unchanged.
 
 use std::path::Path;
 

@@ -1,6 +1,4 @@
-//! Containers as people start them by hand: `skein run` beside `podman run`, on one host, each with its usual network.
-//!
-//! Times are those of the commands, from their start to their end.
+//! Compares the duration of `skein run` and `podman run` on one host, each with its default network.
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,7 +34,7 @@ pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError
     let mut tools = vec![Tool { name: "skein", run: "skein run".into(), remove: "skein rm -f".into() }];
     match podman(cluster, archive) {
         Ok(podman) => tools.push(podman),
-        Err(error) => println!("podman does not run in a host here: {error}"),
+        Err(error) => println!("podman cannot run in a test host: {error}"),
     }
     let image = &cluster.image;
     for Tool { name, run, .. } in &tools {
@@ -50,7 +48,9 @@ pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError
             times.push(timed(cluster, &format!("{all} {run} -d --name NAME {image} sleep 1000"))?);
             timed(cluster, &format!("{all} {remove} NAME"))?;
             let pods = cluster.host(0).data_path().join("pods");
-            cluster.wait("the containers' files to go", || Ok(std::fs::read_dir(&pods)?.next().is_none()))?;
+            cluster.wait("the containers' files to be deleted", || {
+                Ok(std::fs::read_dir(&pods)?.next().is_none())
+            })?;
         }
         println!("{CROWD} times run -d at once, {name}: {}", spread(times));
     }

@@ -1,4 +1,4 @@
-//! How fast a dead machine's work is back. A host is cut off and killed in one go: its peers see silence.
+//! Measures failover time. A host is disconnected and killed at once, so its peers get no response at all.
 
 use std::time::Duration;
 
@@ -60,9 +60,9 @@ fn kill(cluster: &Cluster, victim: usize, witness: usize) -> Result<(f64, f64), 
         let members = status["members"].as_array().cloned().unwrap_or_default();
         Ok(members.iter().all(|member| member["state"] == "alive") && status["leader"].is_string())
     })?;
-    cluster.wait("its agent to answer", || Ok(cluster.status(victim).is_ok()))?;
+    cluster.wait("its agent to respond", || Ok(cluster.status(victim).is_ok()))?;
     api.delete(&format!("{}/{APP}", start::DEPLOYMENTS))?;
-    cluster.wait("the pods to go", || {
+    cluster.wait("the pods to be deleted", || {
         let list = cluster
             .api(witness)
             .get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{APP}"))?;

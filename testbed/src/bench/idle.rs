@@ -1,4 +1,4 @@
-//! What a cluster costs that does nothing, and whether a busy machine is taken for a dead one.
+//! Measures the resource use of an idle cluster, and whether busy nodes are wrongly declared dead.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
             kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0
         );
     }
-    println!("store revisions in {} s of rest: {} to {}", length.as_secs(), revision, after);
+    println!("store revisions in {} s of idling: {} to {}", length.as_secs(), revision, after);
     for pods in [3, 30] {
         shims(cluster, pods)?;
     }
@@ -45,7 +45,7 @@ fn shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
         .map(|pid| kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
         .collect();
     let most = shims.iter().copied().fold(0.0, f64::max);
-    println!("shims: {} at rest, at most {:.2} MB proportional (PSS)", shims.len(), most / 1000.0);
+    println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shims.len(), most / 1000.0);
     cluster.remove("shims")
 }
 
@@ -81,7 +81,7 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
         stop.store(true, Ordering::Relaxed);
     });
     println!(
-        "{} hosts, all cores busy for {} s: members seen dead {dead} times, suspected {suspected} times (of {looks} looks); term {} to {}",
+        "{} hosts, all cores busy for {} s: nodes seen dead {dead} times, suspected {suspected} times (in {looks} polls); term {} to {}",
         cluster.bed.hosts().len(),
         BUSY.as_secs(),
         before.unwrap_or(0),
@@ -95,9 +95,8 @@ pub fn crowd(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD, |_| Ok(()))?;
     for host in cluster.bed.hosts().iter().skip(3) {
         host.start_agent()?;
-        cluster.wait("an agent has its socket", || {
-            Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success())
-        })?;
+        cluster
+            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
         cluster.join(host, &[])?;
     }
     let voters = || Ok(cluster.status(0)?["voters"].as_array().map_or(0, Vec::len) == 5);

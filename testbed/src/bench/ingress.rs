@@ -1,4 +1,5 @@
-//! Requests a second through the proxy of Ingresses and through Debian's nginx, on one host, to the same pod. Both write an access log.
+//! Compares the request rate of the Ingress proxy and Debian's nginx, on one host with the same backend pod.
+//! Both write an access log.
 
 use serde_json::json;
 
@@ -45,7 +46,8 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         format!("worker_processes auto; {} {upstream} {PROXY} }}", COMMON.replace("/tmp", "/srv")),
     )?;
     let _nginx = host.spawn(["nginx", "-e", "stderr", "-c", "/srv/nginx.conf"])?;
-    cluster.wait("both answer", || Ok(shell("curl -f 127.0.0.1; curl -f 127.0.0.1:8080").is_ok()))?;
+    cluster
+        .wait("both proxies to respond", || Ok(shell("curl -f 127.0.0.1; curl -f 127.0.0.1:8080").is_ok()))?;
     for (case, flags, scheme, port) in [
         ("keep-alive", "", "http", 80),
         ("new connections", "-H 'Connection: close'", "http", 80),
@@ -58,7 +60,7 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         };
         in_turns(
             host,
-            &format!("requests a second, {case}"),
+            &format!("requests per second, {case}"),
             [("ours", line(port)), ("nginx", line(8000 + port))],
         )?;
     }

@@ -1,4 +1,5 @@
-//! What a service's address costs, names beside Debian's unbound, a load balancer's move, and the rules of 10,000 services.
+//! Measures Service overhead, DNS compared with Debian's unbound, load balancer failover, and programming
+//! 10,000 Services.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -44,7 +45,7 @@ fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
     let send = |to: &Value| {
         format!("skein exec source /usr/bin/iperf3 -c {to} -t 2 -f m | awk '/receiver/ {{print $7}}'")
     };
-    cluster.wait("the service answers", || Ok(number(cluster.host(0), &send(&vip))? > 0.0))?;
+    cluster.wait("the service to respond", || Ok(number(cluster.host(0), &send(&vip))? > 0.0))?;
     in_turns(cluster.host(0), "TCP, Mbit/s", [("through the VIP", send(&vip)), ("to the pod", send(&own))])?;
     shell("skein rm -f source sink; skein delete service sink")?;
     Ok(())
@@ -62,12 +63,12 @@ fn names(cluster: &Cluster) -> Result<(), BenchError> {
     let _served = host.spawn(["unbound", "-d", "-c", "/srv/unbound.conf"])?;
     let servers = [("ours", "10.43.0.10"), ("unbound", "127.0.0.1")];
     for (name, at) in servers {
-        cluster.wait(&format!("an answer of {name}"), || {
+        cluster.wait(&format!("a response from {name}"), || {
             Ok(host.ok(["dig", "+short", &format!("@{at}"), NAME])?.trim() == "10.43.0.1")
         })?;
     }
     let ask = |at| format!("dnsperf -s {at} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'");
-    in_turns(host, "DNS, queries a second", servers.map(|(name, at)| (name, ask(at))))
+    in_turns(host, "DNS, queries per second", servers.map(|(name, at)| (name, ask(at))))
 }
 
 fn moves(cluster: &Cluster) -> Result<(), BenchError> {
@@ -84,7 +85,7 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
     };
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
-        cluster.wait("one holder that answers", || {
+        cluster.wait("one node to hold the address and respond", || {
             Ok(hosts.iter().filter(holds).count() == 1 && cluster.running("web")? == 3 && answers()?)
         })?;
         let holder = hosts.iter().find(holds).unwrap_or(first).name();
@@ -92,13 +93,13 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
             hosts.iter().map(Host::name).filter(|name| *name != holder).chain(["outside"]).collect();
         cluster.bed.partition(&[&[holder], &others])?;
         let began = clock::now();
-        cluster.wait("an answer of the next holder", answers)?;
+        cluster.wait("a response from the next address holder", answers)?;
         times.push(began.elapsed().as_secs_f64() * 1000.0);
         cluster.bed.heal()?;
         // Until all have heard of each other again.
         std::thread::sleep(Duration::from_secs(5));
     }
-    println!("load balancer's holder cut off to a client answered: {}", spread(times));
+    println!("load balancer failover, from partition to first response: {}", spread(times));
     first.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
     cluster.remove("web")
 }
@@ -184,5 +185,5 @@ fn number(host: &Host, line: &str) -> Result<f64, BenchError> {
         .stdout
         .trim()
         .parse()
-        .map_err(|_| io::Error::other(format!("no figure from {line}: {}", said.stderr)))?)
+        .map_err(|_| io::Error::other(format!("no result from {line}: {}", said.stderr)))?)
 }

@@ -1,6 +1,8 @@
-//! Images of 200 MB pushed and pulled with skopeo: the cluster's own registry beside Debian's docker-registry, both over TLS on one host.
+//! Compares the built-in registry with Debian's docker-registry by pushing and pulling 200 MB images with
+//! skopeo, over TLS on one host.
 //!
-//! Ours also gives each image to a second machine before it says that it has it. Then: one further copy, beside four at once.
+//! skein also replicates each image to a second node before it acknowledges the push. The last part compares
+//! copying an image to one node and to four at once.
 
 use std::panic::resume_unwind;
 use std::path::Path;
@@ -45,7 +47,7 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
         host.address()
     ))?;
     let _served = host.spawn(["docker-registry", "serve", "/srv/registry.yml"])?;
-    cluster.wait("docker-registry answers", || {
+    cluster.wait("docker-registry to respond", || {
         Ok(host.run(["curl", "-sk", &format!("https://{other}/v2/")])?.success())
     })?;
     let places = [("ours", "registry.skein:5000".to_string()), ("docker-registry", other)];
@@ -88,9 +90,8 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
     let (first, hosts) = (cluster.host(0), cluster.bed.hosts());
     for host in &hosts[3..] {
         host.start_agent()?;
-        cluster.wait("an agent has its socket", || {
-            Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success())
-        })?;
+        cluster
+            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
         cluster.join(host, &["--no-voter"])?;
     }
     for host in hosts {
@@ -119,7 +120,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
         }
     }
     for (count, times) in times {
-        println!("verified copy of 200 MB, to {count} of the other machines at once: {}", spread(times));
+        println!("verified copy of 200 MB, to {count} other nodes at once: {}", spread(times));
     }
     Ok(())
 }

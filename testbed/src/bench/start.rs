@@ -1,4 +1,4 @@
-//! How fast work starts: one pod, thirty pods.
+//! Measures the startup time of one pod and of thirty pods.
 
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
-//! The store beside etcd, in one run: three hosts each, the same disk, syncs and TLS in both, one load generator.
-//!
-//! Decides what is measured and prints it. It must not judge. A round of the one follows a round of the other, so that
-//! what else the machine does meets both.
+//! Compares the store with etcd, each on three hosts with syncs and TLS, on the same disk and with the same
+//! load generator. Rounds alternate between the two, so background load affects both equally.
 
 mod disk;
 mod etcd;
@@ -94,11 +92,11 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
     let wanted = |name: &str| all || named(name);
     let other = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
     if let Some(path) = other.as_ref().filter(|path| !path.is_file()) {
-        let why = format!("SKEIN_OTHER is {}, and no file: it names a build of skein", path.display());
+        let why = format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
         return Err(std::io::Error::other(why).into());
     }
     if other.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(named) {
-        let why = "beside SKEIN_OTHER only writes, reads and local are measured: leave the rest out";
+        let why = "with SKEIN_OTHER, only writes, reads and local can be measured: omit the other arguments";
         return Err(std::io::Error::other(why).into());
     }
     if named("restart") {
@@ -120,8 +118,8 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
         // Rounds are equally long, so that the faster one holds more by now.
         fill_up(&ours, etcd)?;
         fill_up(etcd, &ours)?;
-        memory("with as many keys", &ours);
-        memory("with as many keys", etcd);
+        memory("with equal key counts", &ours);
+        memory("with equal key counts", etcd);
     }
     if wanted("kills") {
         kills::run(&ours)?;
@@ -145,7 +143,7 @@ fn fill_up<A: System + Sync, B: System>(one: &A, other: &B) -> Result<(), BenchE
         let before = keys(one.written());
         load::round(one, Work::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
         if keys(one.written()) == before {
-            let why = format!("{} takes no writes any more, at {before} keys", one.name());
+            let why = format!("{} stopped accepting writes at {before} keys", one.name());
             return Err(BenchError::Io(std::io::Error::other(why)));
         }
     }

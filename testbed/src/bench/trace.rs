@@ -1,6 +1,5 @@
-//! Where the time goes: what the agents logged between two moments, with milliseconds since the first.
-//!
-//! Decides which lines belong to it (those that name what is looked for, or plan). Must not judge.
+//! Prints the agents' log lines about an object, and their planning lines, with relative timestamps, to show
+//! where the time went.
 
 use super::Cluster;
 

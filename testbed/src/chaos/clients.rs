@@ -1,6 +1,5 @@
-//! Clients that hop between agents: they write, swap, read, list and watch a few hot keys, and write down what they were told.
-//!
-//! Decides by seed what is asked of whom, and what an answer means. Must not judge.
+//! Seeded clients that write, compare-and-swap, read, list and watch a few contended keys at varying agents,
+//! and record the results.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

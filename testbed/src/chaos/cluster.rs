@@ -1,6 +1,4 @@
-//! The cluster that is to be hurt: made, asked, waited for.
-//!
-//! Decides nothing.
+//! Creates, queries and waits for the cluster under test.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -40,7 +38,7 @@ impl Cluster {
         if let Some(count) = pinned {
             first.ok(["skein", "cluster", "voters", &count.to_string()])?;
         }
-        cluster.wait("the voters vote", || cluster.all_vote())?;
+        cluster.wait("all voters are promoted", || cluster.all_vote())?;
         Ok(cluster)
     }
 

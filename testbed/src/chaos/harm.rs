@@ -1,8 +1,8 @@
-//! What is done to the cluster, by seed: agents killed and paused, hosts killed and booted, links cut and healed; where there are
-//! more hosts than voters, also who votes: voters are drained, and their count is pinned anew.
+//! Seeded fault injection: kills and pauses agents, kills and boots hosts, and partitions and heals the
+//! network. With more hosts than voters, it also drains voters and changes the voter count.
 //!
-//! Decides what comes next and for how long. At most a minority of the hosts is down at once, so that the run goes on; agents
-//! may all be killed together, since their disks stay.
+//! At most a minority of the hosts is down at once, so the run makes progress. All agents may be killed
+//! together, because their data survives.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -93,14 +93,14 @@ impl<'a> Harm<'a> {
                 let other =
                     (victim + 1 + self.rng.random_range(0..self.cluster.len() - 1)) % self.cluster.len();
                 let to = self.cluster.host(other).name();
-                self.told(format!("nothing passes from {name} to {to}"));
+                self.told(format!("all packets from {name} to {to} dropped"));
                 self.cluster.bed.cut(&name, to)?;
                 self.then_heal()?;
             }
             10..12 => self.drain_another(&voting)?,
             12 => self.pin_another()?,
             _ => {
-                self.told(format!("{name} cut off, and paused meanwhile"));
+                self.told(format!("{name} partitioned and paused"));
                 self.isolate(victim)?;
                 let pause = self.between(500, 2_500);
                 self.pause(victim, pause)?;
@@ -144,7 +144,7 @@ impl<'a> Harm<'a> {
             (false, 1) => 3.min(self.cluster.len()),
             (false, _) => 1,
         };
-        self.told(format!("{count} to vote"));
+        self.told(format!("voter count set to {count}"));
         self.pinned = !self.pinned;
         self.cluster.type_somewhere(&["skein", "cluster", "voters", &count.to_string()])
     }
@@ -188,14 +188,14 @@ impl<'a> Harm<'a> {
     /// One alone, or two halves at random.
     fn part(&mut self, victim: usize) -> Result<(), ChaosError> {
         if self.rng.random_bool(0.5) {
-            self.told(format!("{} cut off", self.cluster.host(victim).name()));
+            self.told(format!("{} partitioned", self.cluster.host(victim).name()));
             self.isolate(victim)?;
         } else {
             let mut names: Vec<&str> = self.cluster.bed.hosts().iter().map(|host| host.name()).collect();
             names.shuffle(&mut self.rng);
             let at = self.rng.random_range(1..names.len());
             let (left, right) = names.split_at(at);
-            self.told(format!("{} cut off from {}", left.join(" "), right.join(" ")));
+            self.told(format!("{} partitioned from {}", left.join(" "), right.join(" ")));
             self.cluster.bed.partition(&[left, right])?;
         }
         self.then_heal()

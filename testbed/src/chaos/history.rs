@@ -1,6 +1,5 @@
-//! What clients asked and were told while the cluster was hurt; can be kept in a file and judged again.
-//!
-//! Decides nothing. Times are microseconds since the run began. Values of a key are unique, 0 is "not there".
+//! The recorded requests and responses of a chaos run, which can be saved and checked again. Times are
+//! microseconds since the start. Each value written to a key is unique, and 0 means absent.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,5 @@
-//! Judges a history by independent models: linearizability of each key, one history for all watches, lists that add up.
-//!
-//! Decides whether what clients saw could have been one store. Must not know what was done to the cluster.
+//! Checks a history without knowing the injected faults: each key is linearizable, all watches agree, and
+//! lists are consistent with the watches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,10 +75,10 @@ pub fn judge(history: &History) -> (Counts, Vec<String>) {
 /// What was not looked at must not count as right.
 fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<String>) {
     if [counts.operations, counts.lists, counts.carried, counts.watches].contains(&0) {
-        wrong.push(format!("nothing to judge: {counts:?}"));
+        wrong.push(format!("nothing to check: {counts:?}"));
     }
     if counts.undecided > 0 {
-        wrong.push(format!("{} keys could not be judged within {STEPS} steps each", counts.undecided));
+        wrong.push(format!("{} keys could not be checked within {STEPS} steps each", counts.undecided));
     }
     // The end of a run may overtake the watches' last words.
     let ended = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
@@ -90,7 +89,7 @@ fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<Strin
     let unheard = history.calls.iter().filter(|call| call.ask.value().is_some() && !heard_of(call)).count();
     if unheard > 0 {
         wrong.push(format!(
-            "the watches have a gap after revision {heard}: {unheard} acknowledged writes after it were not judged"
+            "the watches have a gap after revision {heard}: {unheard} later acknowledged writes were not checked"
         ));
     }
 }
@@ -136,7 +135,7 @@ fn acknowledged(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<
                 wrong.push(format!("C3: {call:?} was acknowledged and is not in the history"));
             }
             Told::Nothing | Told::Absent | Told::Conflict if values.contains(&(call.key, value)) => {
-                wrong.push(format!("A1: {call:?} was told not to have been done and is in the history"));
+                wrong.push(format!("A1: {call:?} was reported as not applied but is in the history"));
             }
             _ => {}
         }
@@ -159,7 +158,7 @@ fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>
     }
     for list in history.lists.iter().filter(|list| list.at < list.at_least) {
         wrong.push(format!(
-            "A6: host{} listed {} to a client that had seen {} and asked for that",
+            "A6: host{} listed {} to a client that had seen and requested {}",
             list.host + 1,
             list.at,
             list.at_least

@@ -1,6 +1,5 @@
-//! nginx on every host, redis on one, a job that fills redis; each verified from where its users are.
-//!
-//! Decides what "runs" means: ready pods, spread over hosts, answers from outside, data by name.
+//! Deploys nginx on every host, redis on one, and a Job that fills redis. It verifies readiness, spreading,
+//! external access and DNS.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -29,7 +28,7 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
     transcript.step("skein apply: web ×3, redis, their services", || {
         cluster.apply("host2", manifests::web())?;
         cluster.apply("host3", manifests::redis())?;
-        Ok(("by way of host2 and host3".to_owned(), ()))
+        Ok(("through host2 and host3".to_owned(), ()))
     })?;
     for name in ["web", "redis"] {
         transcript.step(&format!("skein rollout status deployment/{name}"), || {
@@ -63,7 +62,7 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
     let web = cluster.pods("host1", "web")?;
     let nodes: BTreeSet<&str> = web.iter().map(|pod| pod.node.as_str()).collect();
     if web.len() != WEB_REPLICAS || nodes.len() != WEB_REPLICAS || !web.iter().all(|pod| pod.ready) {
-        let expected = format!("{WEB_REPLICAS} ready pods of web on as many hosts");
+        let expected = format!("{WEB_REPLICAS} ready web pods on different hosts");
         return Err(DemoError::Expected { expected, found: format!("{web:?}") });
     }
     let redis = cluster.pods("host1", "redis")?;
@@ -78,17 +77,17 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
 
 /// Each host answers at the node port, with pods of all hosts behind it.
 fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
-    cluster.transcript.step("NodePort on each host, asked from outside", || {
+    cluster.transcript.step("NodePort on each host, from outside", || {
         // Without a readiness probe a pod is ready when its process runs, a moment before that listens.
-        let answered = cluster.wait("answers of all pods at all hosts", SETTLED, || {
+        let answered = cluster.wait("responses from all pods on all hosts", SETTLED, || {
             let mut all = BTreeSet::new();
             for host in cluster.bed.hosts() {
                 all.extend(answers_of(cluster, host.name(), web)?);
             }
-            Ok(if all.len() == web.len() { Ok(all.len()) } else { Err(format!("only {all:?} answer")) })
+            Ok(if all.len() == web.len() { Ok(all.len()) } else { Err(format!("only {all:?} responded")) })
         })?;
         Ok((
-            format!("{} requests, {answered} pods answered", REQUESTS_PER_HOST * cluster.bed.hosts().len()),
+            format!("{} requests, {answered} pods responded", REQUESTS_PER_HOST * cluster.bed.hosts().len()),
             (),
         ))
     })
@@ -103,7 +102,7 @@ pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTre
         match answer {
             Ok(name) if web.iter().any(|pod| pod.name == name) => names.insert(name),
             other => {
-                let expected = format!("http://{to} to answer with a name of web's pods");
+                let expected = format!("http://{to} to respond with the name of a web pod");
                 return Err(DemoError::Expected { expected, found: format!("{other:?}") });
             }
         };
@@ -123,7 +122,7 @@ fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
         if log.lines().any(|line| line == expected) {
             return Ok((format!("its log: {}", log.trim()), ()));
         }
-        Err(DemoError::Expected { expected: format!("the job's log to say \"{expected}\""), found: log })
+        Err(DemoError::Expected { expected: format!("the job's log to contain \"{expected}\""), found: log })
     })
 }
 
@@ -136,8 +135,5 @@ pub fn redis_keys(cluster: &Cluster<'_>, from: &str, service: Ipv4Addr) -> Resul
     let length = stream.read(&mut answer)?;
     let text = String::from_utf8_lossy(answer.get(..length).unwrap_or_default()).into_owned();
     let keys = text.trim().strip_prefix(':').and_then(|n| n.parse().ok());
-    keys.ok_or_else(|| DemoError::Expected {
-        expected: "a number of keys from redis".to_owned(),
-        found: text,
-    })
+    keys.ok_or_else(|| DemoError::Expected { expected: "a key count from redis".to_owned(), found: text })
 }

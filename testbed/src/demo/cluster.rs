@@ -1,6 +1,5 @@
-//! The demo's cluster: asked and changed by the `skein` command inside its hosts.
-//!
-//! Decides how long a user would wait for something, and says what was seen instead when it does not come.
+//! Forms and queries the demo's cluster with the `skein` command. When a wait times out, it reports the last
+//! observed state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +43,7 @@ impl Cluster<'_> {
         };
         step("an agent on each host", &|| self.start_agents())?;
         step("skein init on host1, skein join on the others", &|| self.join())?;
-        step("three members, three voters", &|| self.three_voters())?;
+        step("three nodes, three voters", &|| self.three_voters())?;
         step("skein image load, on host1 only", &|| self.load_images())
     }
 
@@ -114,7 +113,7 @@ impl Cluster<'_> {
 
     /// Waits until an agent takes commands.
     pub fn answers(&self, host: &Host) -> Result<(), DemoError> {
-        let expected = format!("the agent of {} at its socket", host.name());
+        let expected = format!("the socket of the agent on {}", host.name());
         self.wait(&expected, START, || {
             let there = host.run(["test", "-S", "/run/skein/agent.sock"])?;
             Ok(if there.success() { Ok(()) } else { Err("no socket /run/skein/agent.sock".to_owned()) })
@@ -144,7 +143,7 @@ impl Cluster<'_> {
     fn three_voters(&self) -> Result<String, DemoError> {
         let hosts = self.bed.hosts();
         let leaders = hosts.iter().map(|host| {
-            self.wait(&format!("three members alive and three voters, seen by {}", host.name()), JOIN, || {
+            self.wait(&format!("three nodes alive and three voters, seen by {}", host.name()), JOIN, || {
                 let status = self.json(host.name(), &["cluster", "status"])?;
                 let voters = status["voters"].as_array().map_or(0, Vec::len);
                 let members = status["members"].as_array().into_iter().flatten();
@@ -159,7 +158,7 @@ impl Cluster<'_> {
             })
         });
         let leaders: Vec<String> = leaders.collect::<Result<_, _>>()?;
-        Ok(format!("{} leads", leaders.first().map_or("nobody", String::as_str)))
+        Ok(format!("{} is the leader", leaders.first().map_or("nobody", String::as_str)))
     }
 
     fn load_images(&self) -> Result<String, DemoError> {

@@ -1,6 +1,5 @@
-//! What is killed, and what must hold while it is: an agent, the machine that leads, and its return.
-//!
-//! Decides the promises that the demo checks: no request fails, none waits longer than the limit, data stays.
+//! The demo's failures: killing an agent, killing the leader node, and bringing it back. No request may fail
+//! or exceed the latency limit, and no data may be lost.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -40,9 +39,9 @@ pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), D
         // Its init waits a moment before it starts another: nobody is there now.
         expect_keys(cluster, REDIS_HOST, applications)?;
         expect_keys(cluster, "host1", applications)?;
-        Ok((format!("redis still answers: {KEYS} keys"), ()))
+        Ok((format!("redis still responds: {KEYS} keys"), ()))
     })?;
-    cluster.transcript.step("the agent comes back by itself", || {
+    cluster.transcript.step("the agent restarts automatically", || {
         host.agent_after(old, AGENT_BACK)?;
         cluster.answers(host)?;
         let pod = cluster.wait("redis to be ready, seen by its own agent", AGENT_BACK, || {
@@ -71,9 +70,9 @@ pub struct Killed {
 
 /// Kills the machine that leads, in silence, while requests come in at the others.
 pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Killed, DemoError> {
-    let name = cluster.transcript.step(&format!("{REDIS_HOST} does not lead"), || {
+    let name = cluster.transcript.step(&format!("{REDIS_HOST} is not the leader"), || {
         let name = leader_elsewhere(cluster)?;
-        Ok((format!("{name} leads"), name))
+        Ok((format!("{name} is the leader"), name))
     })?;
     let survivors: Vec<&str> =
         cluster.bed.hosts().iter().map(Host::name).filter(|host| *host != name).collect();
@@ -102,7 +101,7 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     judge(cluster, &asked, killed)?;
     cluster.transcript.step("pods spread over the survivors", || new_spread(&name, &web))?;
     show(cluster, web.iter());
-    cluster.transcript.step("redis was not touched", || {
+    cluster.transcript.step("redis was not affected", || {
         survivors.iter().try_for_each(|host| expect_keys(cluster, host, applications))?;
         Ok((format!("{KEYS} keys"), ()))
     })?;
@@ -117,14 +116,14 @@ pub fn comes_back(
 ) -> Result<(), DemoError> {
     let host = cluster.host(&killed.name)?;
     let name = killed.name.as_str();
-    cluster.transcript.step(&format!("{name} is switched on, its agent started"), || {
+    cluster.transcript.step(&format!("{name} is powered on, its agent started"), || {
         host.boot()?;
         host.start_agent()?;
         cluster.answers(host)?;
         Ok((String::new(), ()))
     })?;
-    cluster.transcript.step("it takes part again", || {
-        cluster.wait(&format!("{name} alive, a voter, its node Ready, as all see it"), RETURN, || {
+    cluster.transcript.step("it rejoins the cluster", || {
+        cluster.wait(&format!("{name} alive, a voter and Ready, as seen by all nodes"), RETURN, || {
             for from in cluster.bed.hosts() {
                 if let Err(seen) = took_part(cluster, from.name(), name)? {
                     return Ok(Err(format!("{}: {seen}", from.name())));
@@ -134,7 +133,7 @@ pub fn comes_back(
         })?;
         Ok(("alive, voter, node Ready".to_owned(), ()))
     })?;
-    cluster.transcript.step("it runs nothing that was replaced", || {
+    cluster.transcript.step("it runs none of the replaced pods", || {
         let wanted = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
         cluster.wait(&format!("{wanted} nginx on {name}"), RETURN, || {
             let running = processes(host, "nginx")?.len();
@@ -144,14 +143,14 @@ pub fn comes_back(
         })?;
         Ok((String::new(), ()))
     })?;
-    cluster.transcript.step("its NodePort answers", || {
+    cluster.transcript.step("its NodePort responds", || {
         let web = cluster.pods(name, "web")?;
         let answered = cluster
             .wait("answers", RETURN, || Ok(answers_of(cluster, name, &web).map_err(|e| e.to_string())))?;
         let same = cluster.pods(name, "redis")?.iter().any(|pod| pod.name == applications.redis.name);
         let expected =
             || DemoError::Expected { expected: "the same redis pod".into(), found: "another".into() };
-        if same { Ok((format!("{} pods answered", answered.len()), ())) } else { Err(expected()) }
+        if same { Ok((format!("{} pods responded", answered.len()), ())) } else { Err(expected()) }
     })
 }
 
@@ -175,7 +174,7 @@ fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -
         return Ok(());
     }
     Err(DemoError::Expected {
-        expected: format!("{KEYS} keys in redis, asked on {from}"),
+        expected: format!("{KEYS} keys in redis, queried from {from}"),
         found: found.to_string(),
     })
 }
@@ -198,9 +197,9 @@ fn leader_elsewhere(cluster: &Cluster<'_>) -> Result<String, DemoError> {
                 host.kill_agent(Signal::SIGKILL)?;
                 host.agent_after(old, AGENT_BACK)?;
                 cluster.answers(host)?;
-                Ok(Err(format!("{name} leads")))
+                Ok(Err(format!("{name} is the leader")))
             }
-            _ => Ok(Err(format!("no agreement: {seen:?}"))),
+            _ => Ok(Err(format!("the nodes disagree: {seen:?}"))),
         }
     })
 }
@@ -226,7 +225,7 @@ fn kill(
         if cluster.stop.load(Ordering::Relaxed) {
             return Err(DemoError::Interrupted);
         }
-        Ok(("a power cut, as its peers see it".to_owned(), (line, victim.killed)))
+        Ok(("a power loss, as its peers see it".to_owned(), (line, victim.killed)))
     })
 }
 
@@ -258,7 +257,7 @@ fn tell(cluster: &Cluster<'_>, line: &Timeline) -> Result<(), DemoError> {
 }
 
 fn judge(cluster: &Cluster<'_>, asked: &[Asked], killed: Instant) -> Result<(), DemoError> {
-    cluster.transcript.step("requests at the survivors meanwhile", || {
+    cluster.transcript.step("requests to the survivors meanwhile", || {
         let failed: Vec<&Asked> = asked.iter().filter(|one| one.answer.is_err()).collect();
         let longest = asked.iter().map(|one| one.took).max().unwrap_or_default();
         if failed.is_empty() && longest <= LONGEST_WAIT && !asked.is_empty() {
@@ -293,7 +292,7 @@ fn judge(cluster: &Cluster<'_>, asked: &[Asked], killed: Instant) -> Result<(), 
 fn new_spread(dead: &str, web: &[Pod]) -> Result<(String, ()), DemoError> {
     let nodes: BTreeSet<&str> = web.iter().map(|pod| pod.node.as_str()).collect();
     let holds = web.len() == WEB_REPLICAS && nodes.len() == 2 && !nodes.contains(dead);
-    let expected = || format!("{WEB_REPLICAS} pods of web on both survivors");
+    let expected = || format!("{WEB_REPLICAS} web pods across both survivors");
     if holds {
         Ok((String::new(), ()))
     } else {

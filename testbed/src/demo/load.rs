@@ -1,7 +1,8 @@
-//! Requests through node ports while machines die: a new connection each, at a fixed pace, all counted.
+//! Sends requests to NodePorts at a fixed rate while nodes are killed, each on a new connection, so that a
+//! slow request does not delay the next.
 //!
-//! Decides what a failed request is. A slow one must not hold up the next. A request that a machine has already taken
-//! when it dies is lost with it in any system that balances connections, so the kill waits for a gap between two.
+//! Any connection-level load balancer loses a request that the dying node has already accepted, so the kill
+//! waits for a gap between requests.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};

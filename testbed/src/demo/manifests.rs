@@ -1,6 +1,4 @@
-//! What the demo applies.
-//!
-//! Decides the applications. Plain Kubernetes manifests: nothing in them is ours.
+//! The demo's applications, as standard Kubernetes manifests.
 
 use crate::images::{REDIS, WEB};
 

@@ -1,6 +1,4 @@
-//! What the survivors see after a machine died, and when: asked of each every few milliseconds.
-//!
-//! Decides the moments. Only looks; what it asks is what any user may ask.
+//! Records the failover timeline by polling the surviving nodes' public API every few milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,11 +35,11 @@ impl Moment {
     pub fn name(self) -> &'static str {
         match self {
             Moment::Suspected => "suspected by both survivors",
-            Moment::EndpointsOut => "its endpoints out of both survivors' NodePort",
+            Moment::EndpointsOut => "its endpoints removed on both survivors",
             Moment::NewLeader => "new leader",
-            Moment::Dead => "dead, decided and written",
+            Moment::Dead => "declared dead",
             Moment::Replaced => "its pods running elsewhere",
-            Moment::Serving => "the replacement answers from outside",
+            Moment::Serving => "the replacement responds from outside",
         }
     }
 }

@@ -1,6 +1,4 @@
-//! What the demo prints: a line per step with a mark and its time.
-//!
-//! Decides the form; colours only on a terminal.
+//! The demo's output: one line per step with its result and duration, coloured only on a terminal.
 
 use std::fmt;
 use std::io::{IsTerminal, Write};

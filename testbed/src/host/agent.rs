@@ -1,6 +1,4 @@
-//! A host's agent: started, killed, stopped, waited for.
-//!
-//! Decides nothing about restarting: the host's init does, as systemd would.
+//! Starts, kills, stops and waits for a host's agent. The host's init restarts it, as systemd would.
 
 use std::fs;
 use std::os::fd::AsFd;
@@ -77,7 +75,7 @@ impl Host {
     fn agent_ended(&self, link: &Link, pid: i32) -> Result<End, HostError> {
         let ended = link.wait_agent(AGENT_LIMIT, |agent| agent.last.filter(|(ended, _)| *ended == pid));
         let late =
-            || HostError::Late { host: self.name.clone(), what: "see its agent end", limit: AGENT_LIMIT };
+            || HostError::Late { host: self.name.clone(), what: "see its agent exit", limit: AGENT_LIMIT };
         ended.map(|(_, end)| end).ok_or_else(late)
     }
 }

@@ -1,6 +1,5 @@
-//! A command inside a host: what it is given, its output, its end.
-//!
-//! Decides time limits. The process itself is a child of the host's init and dies with the host.
+//! Runs a command inside a host, with input, output and a timeout. The process is a child of the host's init
+//! and dies with the host.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -62,7 +61,7 @@ impl<'h> Command<'h> {
 
     pub fn spawn(self) -> Result<Process, HostError> {
         let host = self.host;
-        let io = |source| host.io("making pipes", source);
+        let io = |source| host.io("creating pipes", source);
         let input = input(self.input).map_err(io)?;
         let (output, stdout) = Collector::pipe().map_err(io)?;
         let (error, stderr) = Collector::pipe().map_err(io)?;
@@ -128,7 +127,7 @@ impl Process {
             self.signal(Signal::SIGKILL)?;
         }
         let late =
-            || HostError::Late { host: self.host.clone(), what: "end a killed command", limit: KILL_LIMIT };
+            || HostError::Late { host: self.host.clone(), what: "reap a killed command", limit: KILL_LIMIT };
         let end = ended.or_else(|| self.link.ended(self.id, KILL_LIMIT)).ok_or_else(late)?;
         let took = self.begun.elapsed();
         let (stdout, stderr) = (self.stdout.finish(), self.stderr.finish());

@@ -1,6 +1,5 @@
-//! The bed's end of the socket to a host's init: orders out, reports in, and what they say of commands and agent.
-//!
-//! Decides who waits for what. One thread per boot reads; it ends when the init is gone.
+//! The testbed's end of the socket to a host's init: it sends requests and tracks the reported state of
+//! commands and the agent. One thread per boot reads the socket until the init exits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -98,7 +97,7 @@ impl Link {
             Some(CommandState::Refused(reason)) => Some(Err(reason.clone())),
             Some(CommandState::Asked) | None => Some(Err(GONE.to_owned())),
         });
-        known.unwrap_or_else(|| Err(format!("its init did not answer within {limit:?}")))
+        known.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
     }
 
     /// Waits for a command's end; none when it still runs. A host that died has ended its commands by SIGKILL.
@@ -136,11 +135,11 @@ impl Link {
             (Some(reason), _) => Some(Err(reason.clone())),
             (None, Some(pid)) if state.agent.starts > before => Some(Ok(pid)),
             (None, None) if state.agent.starts > before => {
-                Some(Err("it ended at once: see its log".to_owned()))
+                Some(Err("it exited immediately: see its log".to_owned()))
             }
             _ => state.gone.then(|| Err(GONE.to_owned())),
         });
-        started.unwrap_or_else(|| Err(format!("its init did not answer within {limit:?}")))
+        started.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
     }
 
     pub fn signal_agent(&self, signal: Signal, for_good: bool) -> io::Result<()> {

@@ -1,6 +1,4 @@
-//! OCI archives: an image layout in a tar, complete in itself.
-//!
-//! Decides the layout's documents. Written aside and renamed, so that an archive that exists is whole.
+//! Writes self-contained OCI archives, atomically.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write};

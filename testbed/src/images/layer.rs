@@ -1,6 +1,5 @@
-//! Layers: a directory tree or a few files as a compressed tar, the same bytes for the same content.
-//!
-//! Decides what of a Debian root an image does not need. Times are zero, order is by name, owners are numbers.
+//! Builds reproducible compressed layers from a directory or a list of files: zero timestamps, sorted names
+//! and numeric owners. Unneeded parts of a Debian root are left out.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

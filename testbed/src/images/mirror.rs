@@ -1,6 +1,4 @@
-//! Which Debian mirror and proxy this machine itself uses.
-//!
-//! Reads apt's settings; decides nothing else and names no server of its own.
+//! Reads the machine's Debian mirror and proxy from apt's configuration. There is no built-in default server.
 
 use std::fs;
 use std::path::{Path, PathBuf};

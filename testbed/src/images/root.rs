@@ -1,7 +1,5 @@
-//! A root directory of Debian by debootstrap, in memory, seen by one thread only.
-//!
-//! Decides where it is built: on a tmpfs in a mount namespace of its own, because dpkg syncs every file it writes and
-//! because debootstrap's own mounts must not reach the machine.
+//! Builds a Debian root with debootstrap, on a tmpfs in a private mount namespace. The tmpfs avoids dpkg's
+//! sync of every file, and the namespace keeps debootstrap's mounts off the machine.
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,5 @@
-//! The root of a host: the machine's own below, a tmpfs above, and everything private that a host must own.
-//!
-//! Decides what a host sees. Runs in the host's own mount namespace, so nothing here reaches the machine.
+//! A host's root filesystem: an overlay of a tmpfs on the machine's root, plus the host's private mounts.
+//! This runs in the host's mount namespace and does not affect the machine.
 
 use std::fs;
 use std::io;
@@ -50,7 +49,7 @@ pub fn build(setup: &Setup) -> Result<(), RootError> {
         attach(&root, bind)?;
     }
     files(&root, setup)?;
-    step("naming the host", &setup.hostname, sethostname(&setup.hostname))?;
+    step("setting the hostname", &setup.hostname, sethostname(&setup.hostname))?;
     enter(&root)
 }
 
@@ -90,7 +89,7 @@ fn devices(dev: &Path) -> Result<(), RootError> {
     let mask = nix::sys::stat::umask(Mode::empty());
     for (name, major, minor) in DEVICES {
         let path = dev.join(name);
-        step("making the device", &path, mknod(&path, SFlag::S_IFCHR, mode, makedev(major, minor)))?;
+        step("creating the device", &path, mknod(&path, SFlag::S_IFCHR, mode, makedev(major, minor)))?;
     }
     nix::sys::stat::umask(mask);
     for (target, name) in DEVICE_LINKS {
@@ -150,7 +149,7 @@ fn files(root: &Path, setup: &Setup) -> Result<(), RootError> {
 fn enter(root: &Path) -> Result<(), RootError> {
     step("entering", root, chdir(root))?;
     step("pivoting into", root, pivot_root(".", "."))?;
-    step("leaving the machine's root under", root, umount2(".", MntFlags::MNT_DETACH))?;
+    step("detaching the machine's root under", root, umount2(".", MntFlags::MNT_DETACH))?;
     step("entering", "/", chdir("/"))
 }
 

@@ -1,6 +1,5 @@
-//! What one durable write costs on this disk when nothing else is written: beside it a lone client's figures can be read.
-//!
-//! Decides how that is measured: a short record is written over one that was there, as a log does, and synced. Must not run beside a round.
+//! Measures the latency of one synced write on an idle disk, as a baseline for the single-client results. It
+//! overwrites a short record, as a log does, and must not run during a benchmark round.
 
 use std::fs::{self, OpenOptions};
 use std::io;

@@ -1,7 +1,6 @@
-//! The other side: Debian's etcd on three hosts, TLS between members and to clients, certificates made here.
-//!
-//! Decides etcd's flags: its defaults, but for addresses, certificates and what a bench asks for. Its syncs are on, as they are by default.
-//! All of it runs at the priority that an agent gives to the threads that keep its cluster together.
+//! Runs Debian's etcd on three hosts, with generated certificates for peer and client TLS. It uses etcd's
+//! defaults, including syncs, unless a benchmark needs otherwise. etcd runs at the same priority as the
+//! agent's Raft and mesh threads.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -148,7 +147,7 @@ impl System for Etcd {
                     return Ok(index);
                 }
             }
-            Err(BenchError::Io(std::io::Error::other("nobody leads")))
+            Err(BenchError::Io(std::io::Error::other("there is no leader")))
         })
     }
 }

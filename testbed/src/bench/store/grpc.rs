@@ -1,6 +1,5 @@
-//! A gRPC client that is just enough for etcd: puts, reads and the status of a member, many at once on one connection.
-//!
-//! Decides nothing. It keeps no retries, as etcd's own client keeps none for writes.
+//! A minimal multiplexing gRPC client for etcd: put, read and member status. It does not retry, just as
+//! etcd's own client does not retry writes.
 
 use std::net::SocketAddr;
 

@@ -1,6 +1,5 @@
-//! The leader's process killed with SIGKILL, thirty times: how long until a write succeeds again?
-//!
-//! Decides what counts: the first success of a write that was begun after the kill, at any of the two others.
+//! Kills the leader's process with SIGKILL thirty times, and measures the time until a write started after
+//! the kill succeeds at either of the other nodes.
 
 use std::time::{Duration, Instant};
 

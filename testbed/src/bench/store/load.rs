@@ -1,6 +1,5 @@
-//! The load generator: so many clients, each with one request under way, over one connection per host.
-//!
-//! Decides keys, values and what a round's figures are. The same for whoever is measured.
+//! The load generator, shared by both systems: concurrent clients with one request in flight each, over one
+//! connection per host.
 
 use std::fmt;
 use std::sync::Arc;

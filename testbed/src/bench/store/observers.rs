@@ -1,15 +1,16 @@
-//! What machines that do not vote cost the leader: the write rate with none of them and with twenty, and what processor a write costs whom.
+//! Measures what observers cost the leader: the write rate and CPU time per write, with no observers and with
+//! twenty.
 //!
-//! Decides how many there are, and beside what they are measured. Ours only. All machines of all clusters are one here, so that the observers' own
-//! work weighs on the figure too. Therefore there are three clusters: one without observers, one with twenty, and a neighbour with twelve, which
-//! takes writes from as many clients whenever the first is measured. The voters of the first two and the load share one core (the one that serves the disk's
-//! interrupts, as a machine serves its own, or each sync waits for what others do), all else has the other cores. So both meet other cores that do
-//! the same work, and share caches, memory and clock with them; what differs is the feeds. Rounds of all kinds alternate.
+//! All hosts share one machine, so the observers' own work would distort the result. Three clusters
+//! compensate for that: one without observers, one with twenty, and a "neighbour" with twelve, which takes
+//! the same write load while the first is measured. The voters of the first two and the load generator share
+//! the core that handles disk interrupts; everything else uses the other cores. Both measured clusters thus
+//! see the same background load, and differ only in replication to observers. Rounds of all kinds alternate.
 //!
-//! A host's packets are received on its own core, as a machine receives its own (`rps_cpus`): on a virtual wire it is the sender's core that
-//! carries them to the other end's socket. Observers and the neighbour keep their data in memory (a tmpfs of each host's own): they would have disks
-//! of their own, and on one disk a voter's sync waits for theirs. (Twelve, because hosts of all clusters share the kernel's table of 1,024 neighbours,
-//! and its own voters and load are on those cores as well.)
+//! Each host receives packets on its own core (`rps_cpus`), because on a virtual link the sender's core would
+//! do that work. Observers and the neighbour keep their data on a tmpfs, so that their syncs do not delay the
+//! voters'. The neighbour has only twelve observers because all hosts share the kernel's neighbour table of
+//! 1,024 entries, and its voters and load also use those cores.
 
 use std::io;
 use std::path::Path;
@@ -71,17 +72,17 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     rest(&clusters.plain, VOTERS)?;
     rest(&clusters.observed, ALL)?;
     println!(
-        "µs: processor per write of leader / another voter / an observer; rates of all rounds in their order"
+        "µs: CPU time per write on the leader / another voter / an observer; then the rate of each round"
     );
     let cores = Cores::of_this_machine()?;
     if named.is_empty() {
-        println!("all on all cores");
+        println!("all processes on all cores");
         for clients in CLIENTS {
             clusters.compare(&cores, clients, ROUNDS, &[Kind::Plain, Kind::Observed])?;
         }
     }
     clusters.divide(&cores)?;
-    println!("voters and load on core {}, all else on the others", cores.disk);
+    println!("voters and load generator on core {}, everything else on the other cores", cores.disk);
     let (clients, rounds) = if named.is_empty() { (&CLIENTS[..], ROUNDS) } else { (named, ROUNDS_NAMED) };
     for clients in clients {
         clusters.compare(&cores, *clients, rounds, &[Kind::Plain, Kind::Beside, Kind::Observed])?;
@@ -94,7 +95,7 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     leave_few(&clusters.observed)?;
     for (who, host) in [("a voter", voter), ("an observer", VOTERS)] {
         let reads = load::reads_beside_writes(&clusters.observed, host, 16, ROUND)?;
-        println!("linearizable reads at {who}, {READERS} observers, beside 16 writers: {reads}");
+        println!("linearizable reads at {who}, {READERS} observers, with 16 concurrent writers: {reads}");
     }
     Ok(())
 }
@@ -134,9 +135,9 @@ fn observe(system: &ours::Ours) -> Result<(), BenchError> {
     for host in system.cluster.bed.hosts().iter().skip(VOTERS) {
         in_memory(host)?;
         host.start_agent()?;
-        system.cluster.wait("an agent has its socket", || {
-            Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success())
-        })?;
+        system
+            .cluster
+            .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
         system.cluster.join(host, &["--no-voter"])?;
     }
     until_all_have_all(system, system.cluster.bed.hosts().len())
@@ -157,8 +158,7 @@ fn until_all_have_all(system: &ours::Ours, machines: usize) -> Result<(), BenchE
         let status = system.cluster.status(index)?;
         Ok(status["feed"]["from"].is_string() && status["revision"].as_u64() >= written)
     };
-    (VOTERS..machines)
-        .try_for_each(|index| system.cluster.wait("an observer is fed and has the state", || is_fed(index)))
+    (VOTERS..machines).try_for_each(|index| system.cluster.wait("an observer to catch up", || is_fed(index)))
 }
 
 impl Clusters {
@@ -216,9 +216,11 @@ impl Clusters {
                 load::round(&self.neighbour, Work::PutAgain, clients, length)
             });
             let measured = measure(&self.plain, clients, length, cores);
-            let beside = neighbour.join().map_err(|_| io::Error::other("the neighbour's load failed"))??;
+            let beside = neighbour
+                .join()
+                .map_err(|_| io::Error::other("the load on the neighbour cluster failed"))??;
             if beside.rate == 0.0 {
-                return Err(io::Error::other("the neighbour took no writes").into());
+                return Err(io::Error::other("the neighbour cluster accepted no writes").into());
             }
             measured
         })
@@ -285,7 +287,9 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
             None => by_others += 1,
         }
     }
-    Ok(format!("fed by the leader: {by_leader}, by other voters: {by_voters}, by observers: {by_others}"))
+    Ok(format!(
+        "replicating from the leader: {by_leader}, from other voters: {by_voters}, from observers: {by_others}"
+    ))
 }
 
 /// What agents take that nobody asks anything: no small part of what they take beside writes.
@@ -299,7 +303,7 @@ fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
     let shares: Vec<f64> = used().into_iter().zip(before).map(share).collect();
     let leader = shares[system.leader()?];
     let mean = shares.iter().sum::<f64>() / hosts as f64;
-    println!("at rest, {hosts} agents: {mean:.1} % of a core for each, the leader {leader:.1} %");
+    println!("idle, {hosts} agents: {mean:.1} % of a core each, the leader {leader:.1} %");
     Ok(())
 }
 
@@ -329,7 +333,7 @@ fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
 }
 
 fn agent(cluster: &Cluster, index: usize) -> Result<i32, BenchError> {
-    idle::machine_pid(cluster, index).ok_or_else(|| io::Error::other("an agent does not run").into())
+    idle::machine_pid(cluster, index).ok_or_else(|| io::Error::other("an agent is not running").into())
 }
 
 fn measure(
@@ -401,6 +405,6 @@ fn receive_on(host: &Host, mask: u64) -> Result<(), BenchError> {
     let set = format!("for queue in /sys/class/net/*/queues/rx-*; do echo {mask:x} > $queue/rps_cpus; done");
     match host.run(["sh", "-c", set.as_str()])?.success() {
         true => Ok(()),
-        false => Err(io::Error::other("the cores that receive a host's packets cannot be set").into()),
+        false => Err(io::Error::other("cannot set the cores that receive a host's packets").into()),
     }
 }

@@ -1,6 +1,4 @@
-//! Our side: a cluster of agents, its administrator's certificate.
-//!
-//! Decides nothing but where the certificate comes from.
+//! The skein side of the store benchmark: a cluster of agents and its admin certificate.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -86,7 +84,7 @@ impl System for Ours {
             let name = status["leader"].as_str()?.to_owned();
             self.bed().hosts().iter().position(|host| host.name() == name)
         });
-        status.ok_or_else(|| BenchError::Io(std::io::Error::other("nobody leads")))
+        status.ok_or_else(|| BenchError::Io(std::io::Error::other("there is no leader")))
     }
 }
 

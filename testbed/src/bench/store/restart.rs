@@ -1,9 +1,8 @@
-//! A member with a million objects of 1 KB is restarted: how long until it answers from all of them, and how long does etcd's take? Then the same
-//! cluster has a member come back that lacks them all (`returning`).
+//! Restarts a node with a million objects of 1 KB, in skein and etcd in turn, and measures the time until it
+//! serves all of them. The same cluster is then used by `returning`.
 //!
-//! Decides the size, and that both are restarted in turn. The files are in the page cache, and the memory that is needed is backed by the
-//! hypervisor, as far as that can be had: one that takes back what is free asks for 8 µs instead of 2 where a page of 4 KiB is used again
-//! (docs/decisions/0118).
+//! The files are in the page cache, and memory is touched beforehand where possible. On a hypervisor that
+//! reclaims free memory, the first access to a 4 KiB page takes 8 µs instead of 2 (docs/decisions/0118).
 
 use std::path::Path;
 use std::time::Duration;
@@ -70,7 +69,7 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
         .ok()
     });
     answered.ok_or_else(|| BenchError::Late {
-        what: "the restarted member answers".into(),
+        what: "the restarted node to respond".into(),
         limit: LIMIT,
         logs: system.bed().directory().to_owned(),
     })?;
@@ -78,8 +77,8 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let used =
         host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, processor_ms);
     println!(
-        "{}: a restarted member answers from all of them after {took} ms, {used} ms of processor (the first touch of a page took \
-         {first_touches:.1?} µs, one time and the next)",
+        "{}: a restarted node serves all objects after {took} ms, {used} ms of CPU time (first access to a memory page took \
+         {first_touches:.1?} µs in successive samples)",
         system.name()
     );
     Ok(())

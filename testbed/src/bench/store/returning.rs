@@ -1,7 +1,5 @@
-//! A voter comes back that was away for longer than entries are kept for it, in a cluster with much state that is written to: does the leader
-//! lead on, how long does a write wait at most, and how much memory does that take? And the same for a backup.
-//!
-//! Decides how long the voter is away and how much is written meanwhile. Ours only.
+//! Measures the catch-up of a voter that needs a snapshot, in a large cluster under write load: leader
+//! stability, worst write latency and memory use. It measures the same during a backup. skein only.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
     let leader = system.leader()?;
     let away = (leader + 1) % 3;
-    measure(system, "a voter was away, and is back after", || {
+    measure(system, "a voter that was down catches up in", || {
         let host = system.host(away);
         host.stop_agent(Signal::SIGTERM)?;
         std::thread::sleep(AWAY);
@@ -40,7 +38,7 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
         };
         let came = clock::poll(LIMIT, Duration::from_millis(20), is_back);
         came.ok_or_else(|| BenchError::Late {
-            what: "the voter has all again".into(),
+            what: "the voter to catch up".into(),
             limit: LIMIT,
             logs: directory.to_owned(),
         })?;
@@ -79,7 +77,7 @@ fn measure(
     let (longest_ms, writes) = (longest_ms.into_inner(), writes.into_inner());
     let most = system.memory("VmHWM:");
     println!(
-        "{what} {:.1} s; beside it {} MB written, the longest write {longest_ms} ms; term {before} to {}; most MB {most:.0?}",
+        "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {before} to {}; peak MB {most:.0?}",
         took.as_secs_f64(),
         (writes * VALUE_BYTES as u64) >> 20,
         term()?

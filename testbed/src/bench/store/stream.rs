@@ -1,6 +1,4 @@
-//! A client of the store's own stream protocol: many questions at once on one connection.
-//!
-//! Decides nothing. A question is asked once; what becomes of it is its answer.
+//! A multiplexing client for the store's stream protocol. It does not retry.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The judge against histories that are right, and with each kind of mistake put in.
+//! Tests of the checker with valid histories and with each kind of violation.
 
 use super::*;
 use crate::chaos::history::{Event, Watch};
@@ -101,17 +101,17 @@ fn two_swaps_from_one_value_are_found() {
 fn a_write_that_was_called_not_done_and_took_effect_is_found() {
     let mut history = right();
     history.watches[0].told.insert(4, event(16, Some(998), 55));
-    assert!(wrong(&history).contains("told not to have been done"), "{}", wrong(&history));
+    assert!(wrong(&history).contains("reported as not applied"), "{}", wrong(&history));
 }
 
 #[test]
 fn a_watch_with_a_gap_and_an_untrue_bookmark_are_found() {
     let mut history = right();
     history.watches[1].told.remove(0);
-    assert!(wrong(&history).contains("but not 1"), "{}", wrong(&history));
+    assert!(wrong(&history).contains("but missed 1"), "{}", wrong(&history));
     let mut history = right();
     history.watches[1].bookmark = Some(17);
-    assert!(wrong(&history).contains("heard all up to 17"), "{}", wrong(&history));
+    assert!(wrong(&history).contains("reached 17"), "{}", wrong(&history));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn lists_that_do_not_add_up_or_go_back_are_found() {
 fn a_client_that_is_shown_less_than_it_had_seen_elsewhere_is_found() {
     let mut history = right();
     history.lists[2].at_least = 15;
-    assert_eq!(wrong(&history), "A6: host1 listed 14 to a client that had seen 15 and asked for that");
+    assert_eq!(wrong(&history), "A6: host1 listed 14 to a client that had seen and requested 15");
 }
 
 #[test]
@@ -163,10 +163,6 @@ fn what_no_watch_told_of_and_a_run_of_nothing_are_findings() {
     history.calls.push(call(Ask::Write(104), done(104, 30), 80, 90));
     assert_eq!(wrong(&history), "", "the last words of a run may be missing");
     history.calls.push(call(Ask::Read, done(104, 30), 5_000_000, 5_000_001));
-    assert!(
-        wrong(&history).contains("1 acknowledged writes after it were not judged"),
-        "{}",
-        wrong(&history)
-    );
-    assert!(wrong(&History::default()).contains("nothing to judge"));
+    assert!(wrong(&history).contains("1 later acknowledged writes were not checked"), "{}", wrong(&history));
+    assert!(wrong(&History::default()).contains("nothing to check"));
 }

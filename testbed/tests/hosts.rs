@@ -55,7 +55,7 @@ fn commands_give_code_output_and_take_input() {
     let missing = host.run(["/no/such/program"]).unwrap_err().to_string();
     assert!(missing.contains("host1: cannot start `/no/such/program`: No such file"), "{missing}");
     let failed = host.ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
-    assert_eq!(failed, "host1: `sh -c echo why >&2; exit 3` ended with code 3:\nwhy");
+    assert_eq!(failed, "host1: `sh -c echo why >&2; exit 3` exited with code 3:\nwhy");
     assert!(matches!(bed.host("host9"), Err(BedError::NoHost(_))));
     let blocked = host.ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
     assert!(blocked.trim().ends_with("0000000000000000"), "init's own mask is not handed down: {blocked}");

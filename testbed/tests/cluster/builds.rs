@@ -159,8 +159,8 @@ pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(worl
         ("RUN --network=none nc 10.43.0.1 443", "unreachable"),
         ("RUN --mount=type=secret,id=key,required true", "--secret id=key"),
         ("RUN --mount=target=/x cat /x/hidden", "No such file"),
-        ("COPY ../small.tar /", "is not in the build's directory"),
-        ("COPY out/small.tar /", "is not in the build's directory"),
+        ("COPY ../small.tar /", "was not found in the build context"),
+        ("COPY out/small.tar /", "was not found in the build context"),
         ("COPY hidden /", ".dockerignore"),
         ("COPY --chown=nobody Dockerfile /", "no nobody in /etc/passwd"),
         ("CPOY a b", "unknown instruction CPOY"),
@@ -206,7 +206,9 @@ pub fn a_commit_holds_what_its_container_changed_and_nothing_more(world: &World)
         sh(world, 1, &format!("tar -tzf /var/lib/skein/blobs/{blob}")),
         "tmp/\ntmp/a\nwww/\nwww/.wh.index.html\n"
     );
-    assert!(world.fails(0, &["skein", "commit", "-c", "RUN x", "worked"]).contains("RUN cannot stand here"));
+    assert!(
+        world.fails(0, &["skein", "commit", "-c", "RUN x", "worked"]).contains("RUN is not allowed here")
+    );
     sh(world, 0, "skein exec worked true && skein stop worked");
     assert_eq!(sh(world, 0, "skein diff worked"), changes, "also once it is stopped");
 

@@ -245,7 +245,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
         write_on(&world, witness, 1);
     }
     let all = write_on(&world, witness, 2);
-    assert!(log(&world, old).contains("it hands over"));
+    assert!(log(&world, old).contains("is full or slow; transferring leadership"));
     free(&world, old);
     world.until("all that was acknowledged is at every agent", || {
         (0..3).all(|index| all.iter().all(|name| has(&world, index, name)))
@@ -372,8 +372,9 @@ fn a_store_of_a_newer_version_is_refused_and_left_as_it_is() {
     bytes[FIELDS..FIELDS + 4].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&segment, &bytes).unwrap();
     world.host(0).start_agent().unwrap();
-    let said =
-        format!("has format version {newer}, which this binary does not know; run the one that wrote it");
+    let said = format!(
+        "has format version {newer}, which this binary does not support; run the skein version that wrote it"
+    );
     world.until("the operator is told", || log(&world, 0).contains(&said));
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     assert!(fs::read(&segment).unwrap() == bytes, "nothing was changed");
@@ -405,7 +406,7 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
     let told = format!("two machines run as member {name}: ");
     let refused = |index: usize| {
         let text = log(&world, index);
-        text.contains(&told) || text.contains("its disk ends at")
+        text.contains(&told) || text.contains("its log ends at")
     };
     world.until("both are refused", || refused(doubled) && refused(3));
     let texts = [doubled, 3].map(|index| log(&world, index));

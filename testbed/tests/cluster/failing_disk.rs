@@ -276,7 +276,7 @@ fn a_disk_that_is_gone_is_no_damage_of_the_store() {
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);
     });
     let text = log(&world, failing);
-    assert!(!text.contains("is damaged"), "an unreadable disk says nothing of what is on it:\n{text}");
+    assert!(!text.contains("is corrupted"), "an unreadable disk says nothing of what is on it:\n{text}");
     mend(&world, failing);
     until_all_have(&world, &written);
     world.until("it votes again", || votes(&world, failing));

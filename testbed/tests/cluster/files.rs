@@ -41,7 +41,7 @@ pub fn files_are_applied_read_back_and_deleted_as_people_save_them(world: &World
     let (code, said) = skein("skein apply -n files -f files");
     for words in [
         "files/a.yaml: document 1, line 3: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\"",
-        "files/b.yaml: document 1, line 4: a tab indents this line",
+        "files/b.yaml: document 1, line 4: this line is indented with a tab",
         "configmap/left created\n",
         "configmap/s1 created\n",
         "configmap/s2 created\n",

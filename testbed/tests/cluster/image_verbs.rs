@@ -30,7 +30,7 @@ pub fn images_go_to_a_registry_into_archives_and_back_by_dockers_words(world: &W
     refuses(
         world,
         &format!("echo wrong | skein login -u user --password-stdin {name}"),
-        "refuses this user name",
+        "rejected the username",
     );
     refuses(world, &format!("skein login {name} </dev/null"), "--password-stdin");
     let login = format!("echo secret | skein login -u user --password-stdin {name}");
@@ -48,7 +48,7 @@ pub fn images_go_to_a_registry_into_archives_and_back_by_dockers_words(world: &W
     assert_eq!(seen["Digest"], digest, "the registry knows it by the digest that was told");
 
     skein(world, 0, &format!("skein rmi {app} verbs:1"));
-    refuses(world, &format!("DOCKER_CONFIG=/srv/none skein pull {app}"), "only to users that it knows");
+    refuses(world, &format!("DOCKER_CONFIG=/srv/none skein pull {app}"), "requires authentication for");
     let pulled = skein(world, 0, &format!("skein pull {app}"));
     assert!(
         pulled.contains(&format!("Digest: {digest}\nStatus: Downloaded newer image for {app}")),
@@ -132,7 +132,7 @@ fn a_login_at_a_mirror_is_one_for_what_it_mirrors(world: &World, mirror: &str) {
     refuses(
         world,
         &format!("DOCKER_CONFIG=/srv/none skein pull {image}"),
-        &format!("its mirror was asked before: registry {mirror} gives verbs/app only to users"),
+        &format!("its mirror was tried first: registry {mirror} requires authentication for verbs/app"),
     );
     skein(world, 0, &format!("skein pull {image}; skein rmi {image}"));
 }

@@ -82,12 +82,12 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     ]);
     vec![
         ("empty", Vec::new(), "there is nothing in it"),
-        ("cut in the first header", good[..100].to_vec(), "damaged or cut off"),
-        ("cut in the layer", good[..size / 2].to_vec(), "damaged or cut off"),
-        ("cut near the end", good[..good.len() - 2048].to_vec(), "make it again"),
+        ("cut in the first header", good[..100].to_vec(), "corrupted or truncated"),
+        ("cut in the layer", good[..size / 2].to_vec(), "corrupted or truncated"),
+        ("cut near the end", good[..good.len() - 2048].to_vec(), "; recreate"),
         ("a flipped byte in the layer", flipped, "has the digest"),
-        ("a wrong digest in the index", wrong_digest, "lacks the blob sha256:0000"),
-        ("no layer", changed(good, &layer, |_| None), "lacks the blob"),
+        ("a wrong digest in the index", wrong_digest, "is incomplete: the blob sha256:0000"),
+        ("no layer", changed(good, &layer, |_| None), "is incomplete: the blob"),
         ("no index", changed(good, "index.json", |_| None), "neither index.json nor manifest.json"),
         (
             "half an index",
@@ -95,9 +95,9 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
             "index.json is not valid",
         ),
         ("of old docker, its configuration empty", docker, "is not a valid document"),
-        ("no tar at all", "this is a text\n".repeat(200).into_bytes(), "damaged or cut off"),
-        ("a gzip that ends", vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 1, 2], "damaged or cut off"),
-        ("a path that leads out", escape.into_inner().unwrap(), "leads out of the archive"),
+        ("no tar at all", "this is a text\n".repeat(200).into_bytes(), "corrupted or truncated"),
+        ("a gzip that ends", vec![0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3, 1, 2], "corrupted or truncated"),
+        ("a path that leads out", escape.into_inner().unwrap(), "points outside the archive"),
     ]
 }
 
@@ -280,7 +280,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     run("of-never", &app, "Never", "none");
     says("of-never", "ErrImageNeverPull");
     run("of-nobody", &format!("{closed}/team/app:1"), "IfNotPresent", "none");
-    says("of-nobody", "name a pull secret in the pod's imagePullSecrets");
+    says("of-nobody", "add a pull secret to its imagePullSecrets");
     says("of-nobody", "The pull secret none is of no use: there is none of this name");
     run("of-no-tag", &format!("{open}/team/app:2"), "IfNotPresent", "none");
     says("of-no-tag", "has no team/app:2");
@@ -290,7 +290,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
         format!("mkdir -p {folder} && echo 'server = \"http://registry.invalid\"' > {folder}/hosts.toml");
     (0..world.bed.hosts().len()).for_each(|host| drop(world.run(host, &["sh", "-c", &line])));
     run("of-nowhere", "registry.invalid/app:1", "IfNotPresent", "none");
-    says("of-nowhere", "name registry.invalid does not resolve");
+    says("of-nowhere", "cannot resolve registry host registry.invalid");
 
     run("of-all", &app, "IfNotPresent", "none");
     prints("of-all", "pulled\n");

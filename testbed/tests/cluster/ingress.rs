@@ -92,7 +92,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
         0,
         "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 nginx.ingress.kubernetes.io/proxy-body-size=much 2>&1",
     );
-    assert!(said.contains("limit-rps has no effect") && said.contains("It answers 503"), "{said}");
+    assert!(said.contains("limit-rps has no effect") && said.contains("The Ingress returns 503"), "{said}");
     sh(
         world,
         0,
@@ -198,5 +198,5 @@ fn certificates_are_ordered_and_renewed() {
     assert_eq!(world.get(0, "secret", "web-tls")["type"], "kubernetes.io/tls");
     sh(world, 0, r#"curl -sd '{"host": "lost.test", "addresses": ["10.77.0.100"]}' localhost:8055/add-a"#);
     world.apply(0, &ingress("lost", annotations, json!([{"hosts": ["lost.test"], "secretName": "lost"}])));
-    until_told(world, "lost.test must lead to the Ingress's address");
+    until_told(world, "lost.test must resolve to the Ingress's address");
 }

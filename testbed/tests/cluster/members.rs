@@ -226,7 +226,7 @@ fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
     world.until("it says that it is starting", || {
         let said = told().err().unwrap_or_default();
         assert!(!said.contains("not a member"), "{said}");
-        said.starts_with("503: the agent of this machine is starting: try again in a moment")
+        said.starts_with("503: the agent on this node is starting: try again in a moment")
     });
     let typed = world.host(0).spawn(["skein", "get", "nodes"]).unwrap();
     // What cannot succeed here is refused by an agent that is up.

@@ -78,7 +78,7 @@ fn ranges_do_not_overlap(world: &World) {
         ("--subnet 10.77.0.0/16", "machine host1"),
         ("--subnet 10.77.0.128/25", "10.77.0.0/24 on this machine's eth0"),
         ("--subnet 10.50.0.0/28", "room for 2 of 3 machines"),
-        ("--subnet 10.50.0.1/16", "write it as 10.50.0.0/16"),
+        ("--subnet 10.50.0.1/16", "host bits set: use 10.50.0.0/16"),
         ("--vni 4200", "network default"),
     ] {
         let said = world.fails(1, &["sh", "-c", &format!("skein network create {flags} other")]);

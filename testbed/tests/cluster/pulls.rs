@@ -80,10 +80,13 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
         });
     };
     run("huge", &[0], "no room: the image has");
-    (0..3).for_each(|host| run("busy", &[host], "a pause of 600 s"));
+    (0..3).for_each(|host| run("busy", &[host], "retry after 600 s"));
     run("1", &[0, 1, 2], "Succeeded");
     let layer = registry.times(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
     assert_eq!((registry.times("busy"), registry.times("1"), layer), (1, 2, 1), "{:?}", registry.asked);
-    assert!(!world.run(0, &["skein", "events", "-n", "counted"]).contains("a pause of 1 s"), "it is sat out");
+    assert!(
+        !world.run(0, &["skein", "events", "-n", "counted"]).contains("retry after 1 s"),
+        "it is sat out"
+    );
     world.run(0, &["skein", "delete", "namespace", "counted", "--no-wait"]);
 }

@@ -167,7 +167,7 @@ fn a_disk_is_full(world: &World, clients: &[Client]) {
     let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(&layer));
     let refused = clients[1].ask("POST", &target, "", &layer);
     let said = refused.json()["errors"][0]["message"].to_string();
-    assert!(refused.status == 503 && said.contains("'skein image rm' makes room"), "{refused:?}");
+    assert!(refused.status == 503 && said.contains("free some space with 'skein image rm'"), "{refused:?}");
     assert_eq!(world.run(1, &["ls", staging]), "", "what does not fit takes no room");
     world.run(1, &["umount", staging]);
     push(&clients[1], "full", &layer);

@@ -197,8 +197,8 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
     world.until("it has ended", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
     assert!(text.contains("no other member is known"), "{text}");
-    let told = "If there are none: `skein node reset`, start the agent, and `skein cluster restore` the newest backup; \
-                a reset leaves those below /var/lib/skein/backups";
+    let told = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein cluster restore` \
+                with the newest backup; a reset keeps the backups in /var/lib/skein/backups";
     assert!(text.contains(told), "{text}");
     let now: Vec<Vec<u8>> = log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     assert!(kept == now, "nothing was changed");
@@ -231,7 +231,7 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     world.until("it has ended", || world.host(rotten).agent_pid().unwrap().is_none());
     let text = log(&world, rotten);
     assert!(text.contains("no leader answered"), "{text}");
-    assert!(text.contains("`skein cluster recover` on one of them goes on from what it has"), "{text}");
+    assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
     world.until("its loss is seen", || {
         world.fails(other, &["skein", "cluster", "recover"]).contains(&format!("--lost {name}"))
     });

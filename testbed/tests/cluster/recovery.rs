@@ -271,7 +271,7 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
     for (name, content, words) in [
         ("damaged", damaged, "checksum"),
         ("cut", bytes[..middle].to_vec(), "length"),
-        ("other", b"not a backup".to_vec(), "no backup of skein"),
+        ("other", b"not a backup".to_vec(), "not a skein backup"),
     ] {
         std::fs::write(world.host(1).srv_path().join(name), content).unwrap();
         let refused = world.fails(1, &["skein", "cluster", "restore", &format!("/srv/{name}")]);

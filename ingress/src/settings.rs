@@ -161,7 +161,9 @@ impl Said<'_> {
         let name = match (kind, self.text("auth-secret")) {
             (None, None) => return Ok(None),
             (_, None) => {
-                return Err(format!("{NGINX}auth-secret is missing: set it to a Secret that lists the users"));
+                return Err(format!(
+                    "{NGINX}auth-secret is missing: set it to a Secret that lists the users"
+                ));
             }
             (_, Some(name)) => name.trim_start_matches(&format!("{}/", self.0.namespace())),
         };

@@ -126,7 +126,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
             causes.push(Cause::invalid(
                 "metadata.annotations",
                 &json!(key),
-                "an annotation's key is PREFIX/NAME or NAME, each part at most 63 characters",
+                "an annotation key must be PREFIX/NAME or NAME, each part at most 63 characters",
             ));
         }
     }
@@ -163,7 +163,7 @@ pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {
             causes.push(Cause::invalid(
                 field,
                 &json!(key),
-                "a label's key is PREFIX/NAME or NAME, each part at most 63 characters",
+                "a label key must be PREFIX/NAME or NAME, each part at most 63 characters",
             ));
         }
         if !names::is_label_value(value.as_str().unwrap_or("")) {
@@ -213,7 +213,7 @@ fn by_schema_at(type_name: &str, value: &Value, path: &str, causes: &mut Vec<Cau
 
 fn quantity(at: &str, amount: &Value, causes: &mut Vec<Cause>) {
     if amount.as_str().is_some_and(Quantity::is_scaled_twice) {
-        let why = "a quantity has an exponent (1e3) or a suffix (1k), not both";
+        let why = "a quantity may have an exponent (1e3) or a suffix (1k), but not both";
         causes.push(Cause::invalid(at, amount, why));
     }
 }

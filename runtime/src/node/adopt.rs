@@ -152,7 +152,10 @@ async fn end_rest(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the task finishes by itself; the shim's reader task cannot do this work")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the task finishes by itself; the shim's reader task cannot do this work"
+)]
 fn end_rest_later(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.changing.lock().await;
@@ -160,7 +163,10 @@ fn end_rest_later(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     });
 }
 
-#[expect(clippy::disallowed_methods, reason = "the task finishes by itself; the shim's reader task cannot do this work")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the task finishes by itself; the shim's reader task cannot do this work"
+)]
 fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.changing.lock().await;

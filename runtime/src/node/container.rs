@@ -296,7 +296,9 @@ async fn discard(
         let call = Call::Delete { name: name.clone(), limit_ms: inner.limit_ms() };
         match shim.call(call).await {
             Ok(_) | Err(ShimError::Refused(Refusal::UnknownContainer) | ShimError::Gone) => {}
-            Err(error) => tracing::warn!(container = %name, %error, "the OCI runtime failed to delete a container"),
+            Err(error) => {
+                tracing::warn!(container = %name, %error, "the OCI runtime failed to delete a container")
+            }
         }
     }
     let (inner, spec, name) = (Arc::clone(inner), pod.spec(), name.clone());

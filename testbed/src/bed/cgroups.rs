@@ -72,7 +72,7 @@ pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
             if !owner_lives(name)
                 && let Err(error) = remove(&parent.join(name))
             {
-                tracing::warn!(%error, "cgroups of an earlier bed are left");
+                tracing::warn!(%error, "cannot remove the cgroups of an earlier testbed");
             }
         }
         let _ = fs::remove_dir(parent);

@@ -61,7 +61,7 @@ pub struct Autopilot {
     heard: BTreeMap<NodeId, Millis>,
     learns_since: BTreeMap<NodeId, Millis>,
     /// Learners that failed to catch up, and when they may be tried again.
-    rests_until: BTreeMap<NodeId, Millis>,
+    backoff_until: BTreeMap<NodeId, Millis>,
     /// Learners that never responded during their first attempt.
     late: BTreeSet<NodeId>,
     /// The last log index at an evaluation at least `timing::CAUGHT_UP_MS` ago, and the sample that will
@@ -71,13 +71,13 @@ pub struct Autopilot {
 }
 
 /// The inputs of one decision.
-struct Look<'a> {
+struct Inputs<'a> {
     status: &'a Status,
     listed: BTreeMap<NodeId, &'a Candidate>,
     /// Voters to replace: confirmed dead for long enough, or unresponsive for longer.
     lost: BTreeSet<NodeId>,
     /// Nodes that recently failed to catch up as learners.
-    resting: &'a BTreeMap<NodeId, Millis>,
+    backing_off: &'a BTreeMap<NodeId, Millis>,
     held: Option<u64>,
 }
 
@@ -100,32 +100,32 @@ impl Autopilot {
         if !status.established || status.joint || members.is_empty() {
             return Next::Nothing;
         }
-        self.rest(now, status);
+        self.time_out_learners(now, status);
         let long_dead = |id: &NodeId| {
             self.dead_since.get(id).is_some_and(|since| now.since(*since) >= timing::REPLACE_VOTER_MS)
                 || self.heard.get(id).is_some_and(|at| now.since(*at) >= timing::MUTE_VOTER_MS)
         };
-        let look = Look {
+        let look = Inputs {
             status,
             listed: members.iter().map(|member| (member.id, member)).collect(),
             lost: members.iter().map(|member| member.id).filter(long_dead).collect(),
-            resting: &self.rests_until,
+            backing_off: &self.backoff_until,
             held: self.held.map(|(_, index)| index),
         };
         let wanted = look.choose(pinned);
         let step =
-            look.voters(&wanted).or_else(|| look.learners(&wanted)).or_else(|| look.spare_the_leader());
+            look.voters(&wanted).or_else(|| look.learners(&wanted)).or_else(|| look.relieve_avoided_leader());
         step.unwrap_or(Next::Nothing)
     }
 
     /// Whether this node recently failed to catch up as a learner, so that others are preferred.
     pub fn rests(&self, id: NodeId) -> bool {
-        self.rests_until.contains_key(&id)
+        self.backoff_until.contains_key(&id)
     }
 
     /// Times out learners that do not catch up. They become observers again, and another node is tried.
-    fn rest(&mut self, now: Millis, status: &Status) {
-        self.rests_until.retain(|_, until| *until > now);
+    fn time_out_learners(&mut self, now: Millis, status: &Status) {
+        self.backoff_until.retain(|_, until| *until > now);
         self.learns_since.retain(|id, _| status.learners.contains(id));
         for id in &status.learners {
             let since = *self.learns_since.entry(*id).or_insert(now);
@@ -135,12 +135,12 @@ impl Autopilot {
                 _ => timing::PROMOTION_MS,
             };
             let holds = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
-            if now.since(since) >= limit_ms && !holds && !self.rests_until.contains_key(id) {
+            if now.since(since) >= limit_ms && !holds && !self.backoff_until.contains_key(id) {
                 // An unresponsive node may only be starting, or joining this cluster epoch, so it gets a
                 // second chance soon.
                 let is_late = peer.is_none_or(|peer| !peer.recent_active) && self.late.insert(*id);
                 let rest_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_REST_MS };
-                self.rests_until.insert(*id, Millis(now.0 + rest_ms));
+                self.backoff_until.insert(*id, Millis(now.0 + rest_ms));
             }
         }
     }
@@ -154,7 +154,7 @@ impl Autopilot {
         // A single inactive sample means little, because Raft clears the flag at each quorum check.
         for (id, at) in &self.heard {
             if !status.voters.contains(id) && now.since(*at) >= timing::MUTE_VOTER_MS {
-                self.rests_until.insert(*id, Millis(now.0 + timing::PROMOTION_REST_MS));
+                self.backoff_until.insert(*id, Millis(now.0 + timing::PROMOTION_REST_MS));
             }
         }
         self.heard.retain(|id, _| status.voters.contains(id));
@@ -174,7 +174,7 @@ impl Autopilot {
     }
 }
 
-impl Look<'_> {
+impl Inputs<'_> {
     /// The step towards the wanted voters, if they differ from the current ones.
     fn voters(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let now: BTreeSet<NodeId> = self.status.voters.iter().copied().collect();
@@ -186,9 +186,10 @@ impl Look<'_> {
         }
         // A leader that is losing its vote transfers leadership to a wanted voter. If none is a voter yet,
         // they are promoted first.
-        let heirs = wanted.intersection(&now).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
+        let successors =
+            wanted.intersection(&now).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
         let held = |id: &&NodeId| self.peer(**id).map_or(0, |peer| peer.matched);
-        match heirs.max_by_key(held) {
+        match successors.max_by_key(held) {
             Some(heir) => Some(Next::HandOver(*heir)),
             None => self.change(&now, &now.union(wanted).copied().collect()),
         }
@@ -233,7 +234,7 @@ impl Look<'_> {
             .keys()
             .copied()
             .filter(|id| may(id) && !avoid_as_voter(id))
-            .filter(|id| if votes(id) { !self.lost.contains(id) } else { self.may_come(*id) })
+            .filter(|id| if votes(id) { !self.lost.contains(id) } else { self.is_promotable(*id) })
             .collect();
         let size = self.size(wanted_voters(eligible, pinned), usable.len());
         let lost = |id: &NodeId| self.lost.contains(id);
@@ -259,7 +260,7 @@ impl Look<'_> {
 
     /// Transfers leadership away from an `avoid_as_voter` node that keeps its vote only because it has no
     /// replacement.
-    fn spare_the_leader(&self) -> Option<Next> {
+    fn relieve_avoided_leader(&self) -> Option<Next> {
         let others = self.status.voters.iter().copied().filter(|id| *id != self.status.id);
         let fit =
             others.filter(|id| !self.is_avoided(*id) && self.acknowledges(*id) && !self.lost.contains(id));
@@ -282,7 +283,7 @@ impl Look<'_> {
             let rank = |id: &NodeId| {
                 let carries = carried.get(self.zone(*id)).copied().unwrap_or(0);
                 let votes = self.status.voters.contains(id);
-                (*id != self.status.id, carries, !votes, !self.could_vote(*id), !self.learns(*id), *id)
+                (*id != self.status.id, carries, !votes, !self.could_vote(*id), !self.is_learner(*id), *id)
             };
             let Some(at) = (0..usable.len()).min_by_key(|at| rank(&usable[*at])) else { break };
             let id = usable.swap_remove(at);
@@ -304,14 +305,14 @@ impl Look<'_> {
         id == self.status.id || self.peer(id).is_some_and(|peer| peer.recent_active)
     }
 
-    fn learns(&self, id: NodeId) -> bool {
+    fn is_learner(&self, id: NodeId) -> bool {
         self.status.learners.contains(&id)
     }
 
     /// Whether a non-voter can be promoted: it has caught up, or may try to.
-    fn may_come(&self, id: NodeId) -> bool {
+    fn is_promotable(&self, id: NodeId) -> bool {
         let dead = self.listed.get(&id).is_none_or(|candidate| candidate.dead);
-        self.could_vote(id) || (!dead && !self.resting.contains_key(&id))
+        self.could_vote(id) || (!dead && !self.backing_off.contains_key(&id))
     }
 
     /// Whether a learner is alive and has caught up with a recent log index. raft-rs marks a new peer active
@@ -319,7 +320,7 @@ impl Look<'_> {
     fn could_vote(&self, id: NodeId) -> bool {
         let dead = self.listed.get(&id).is_none_or(|candidate| candidate.dead);
         let ready = self.peer(id).is_some_and(|peer| holds(peer, self.held));
-        !dead && self.learns(id) && self.acknowledges(id) && ready
+        !dead && self.is_learner(id) && self.acknowledges(id) && ready
     }
 }
 

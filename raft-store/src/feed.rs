@@ -24,7 +24,7 @@ use crate::limits;
 /// The pseudo node ID of a feed. Appends built from feed batches come from it, and Raft's responses go to it.
 pub(crate) const FEED: u64 = u64::MAX;
 /// Larger terms and indexes are invalid and could overflow.
-const SANE: u64 = u64::MAX / 4;
+const TERM_INDEX_LIMIT: u64 = u64::MAX / 4;
 
 /// The part of the state that a feed replicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -78,7 +78,7 @@ pub(crate) struct Batch {
 
 /// A snapshot (`crate::snapshot`) in a single message. No current version sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Picture {
+pub(crate) struct WholeSnapshot {
     pub(crate) news: News,
     pub(crate) data: Vec<u8>,
 }
@@ -130,7 +130,7 @@ pub(crate) enum Feed {
     /// Entries, or only the feeder's status.
     Batch(Batch),
     /// Obsolete: never sent, and rejected if received.
-    Snapshot(Picture),
+    Snapshot(WholeSnapshot),
     /// The subscriber's durable index. `fits` is false if a batch did not continue from it.
     Ack { index: u64, fits: bool },
     /// Rejects a subscription and suggests other feeders.
@@ -200,7 +200,7 @@ impl FedEntry {
 
 impl News {
     fn is_sane(&self) -> bool {
-        self.term > 0 && self.term < SANE && self.commit < SANE
+        self.term > 0 && self.term < TERM_INDEX_LIMIT && self.commit < TERM_INDEX_LIMIT
     }
 }
 
@@ -209,7 +209,10 @@ impl Piece {
     pub(crate) fn is_sound(&self) -> bool {
         let (index, term) = self.place;
         let placed = index > 0 && index <= self.news.commit && term > 0 && term <= self.news.term;
-        self.news.is_sane() && placed && self.number < SANE && crc32c::crc32c(&self.data) == self.checksum
+        self.news.is_sane()
+            && placed
+            && self.number < TERM_INDEX_LIMIT
+            && crc32c::crc32c(&self.data) == self.checksum
     }
 }
 
@@ -230,7 +233,7 @@ impl Batch {
             return self.news.is_sane();
         }
         let (index, term) = self.after;
-        let anchored = index > 0 && index < SANE && term > 0;
+        let anchored = index > 0 && index < TERM_INDEX_LIMIT && term > 0;
         let mut before = term;
         let in_order = self.entries.iter().all(|entry| {
             let after = std::mem::replace(&mut before, entry.term) <= entry.term;

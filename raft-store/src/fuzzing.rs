@@ -13,7 +13,7 @@ use crate::disk::Disk;
 use crate::feed::follow::{self, Fit};
 use crate::feed::growing::Growing;
 use crate::feed::{
-    self, Batch as FedBatch, FedEntry, Feed, News, Picture, Piece, Place, Reason, Scope, Want,
+    self, Batch as FedBatch, FedEntry, Feed, News, Piece, Place, Reason, Scope, Want, WholeSnapshot,
 };
 use crate::ids::{ClusterId, Epoch, NodeId, Revision, SessionId};
 use crate::log::batch::{self, Batch, Chain};
@@ -279,7 +279,7 @@ fn feeds() -> Vec<Vec<u8>> {
         Feed::Subscribe { scope: Scope::Node, from: Place::default() },
         Feed::Batch(FedBatch { news, after: (1, 1), entries, hash: Some([9; 32]) }),
         Feed::Batch(FedBatch { news, after: (0, 0), entries: vec![], hash: None }),
-        Feed::Snapshot(Picture { news, data: state.clone() }),
+        Feed::Snapshot(WholeSnapshot { news, data: state.clone() }),
         Feed::Ack { index: 300, fits: true },
         Feed::Refused { reason: Reason::Full, others: vec![NodeId(4), NodeId(u64::MAX / 3)] },
         Feed::Leave,

@@ -15,7 +15,7 @@ use crate::storage::Memory;
 /// The context that raft-rs sets on the vote request of a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 /// Larger terms and indexes are invalid and could overflow.
-const SANE: u64 = u64::MAX / 4;
+const TERM_INDEX_LIMIT: u64 = u64::MAX / 4;
 
 /// The result of validating a message.
 pub(crate) enum Verdict {
@@ -33,7 +33,7 @@ pub(crate) enum Verdict {
 }
 
 /// Validates a message from the authenticated peer `from`.
-pub(crate) fn judge(node: &RawNode<Memory>, from: NodeId, message: &Message) -> Verdict {
+pub(crate) fn validate(node: &RawNode<Memory>, from: NodeId, message: &Message) -> Verdict {
     let gate = Gate { node, message, last: node.raft.raft_log.last_index() };
     match gate.addressed(from).and_then(|()| gate.numbers()) {
         Some(()) => gate.by_kind(),
@@ -56,7 +56,7 @@ impl Gate<'_> {
     fn numbers(&self) -> Option<()> {
         let m = self.message;
         let numbers = [m.term, m.log_term, m.index, m.commit, m.commit_term, m.reject_hint];
-        let sane = numbers.iter().all(|number| *number < SANE);
+        let sane = numbers.iter().all(|number| *number < TERM_INDEX_LIMIT);
         let plain = m.priority == 0 && m.deprecated_priority == 0 && m.request_snapshot == 0;
         (sane && plain).then_some(())
     }
@@ -86,7 +86,9 @@ impl Gate<'_> {
             MessageType::MsgTimeoutNow => {
                 allow(self.is_from_leader(), "leadership transfer not sent by the leader")
             }
-            MessageType::MsgReadIndexResp => allow(self.read_answer(), "unsolicited read index response"),
+            MessageType::MsgReadIndexResp => {
+                allow(self.read_index_response(), "unsolicited read index response")
+            }
             MessageType::MsgHup
             | MessageType::MsgBeat
             | MessageType::MsgPropose
@@ -162,7 +164,7 @@ impl Gate<'_> {
         m.term == 0 && self.is_member() && room && asks
     }
 
-    fn read_answer(&self) -> bool {
+    fn read_index_response(&self) -> bool {
         let own = NodeId(self.node.raft.id);
         let ours = match self.message.entries.as_slice() {
             [entry] => ReadContext::decode(&entry.data).is_some_and(|context| context.asker == own),
@@ -180,8 +182,10 @@ impl Gate<'_> {
         else {
             return Verdict::Refuse("snapshot without metadata");
         };
-        let numbers =
-            metadata.index > 0 && metadata.index < SANE && metadata.term > 0 && metadata.term <= m.term;
+        let numbers = metadata.index > 0
+            && metadata.index < TERM_INDEX_LIMIT
+            && metadata.term > 0
+            && metadata.term <= m.term;
         if !numbers || !m.entries.is_empty() {
             return Verdict::Refuse("invalid snapshot metadata");
         }
@@ -190,7 +194,7 @@ impl Gate<'_> {
         let stale = m.term < self.node.raft.term || metadata.index < log.committed || known;
         if stale {
             // Raft responds by itself, with its current index.
-            return if self.conf_is_sound() {
+            return if self.conf_is_valid() {
                 Verdict::Step
             } else {
                 Verdict::Refuse("invalid snapshot membership")
@@ -202,7 +206,7 @@ impl Gate<'_> {
         }
     }
 
-    fn conf_is_sound(&self) -> bool {
+    fn conf_is_valid(&self) -> bool {
         let metadata = self.message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let conf = metadata.and_then(|metadata| metadata.conf_state.as_ref());
         conf.is_some_and(|conf| Members::from_raft(conf).is_sound())

@@ -1,7 +1,7 @@
 //! The write-ahead log: batches in segment files, plus snapshot files.
 //!
-//! One batch holds everything that one Raft round must persist. Batch n+1 is not written until batch n is
-//! synced. The file format is in docs/formats/raft-store.md.
+//! One batch holds everything that one Raft round must persist. Batch n+1 is not written until batch n is synced. The file format
+//! is in docs/formats/raft-store.md.
 
 pub(crate) mod batch;
 mod fedfile;
@@ -22,8 +22,7 @@ use identity::Identity;
 use outbound::{Promises, Unsynced};
 use segment::Segment;
 
-/// A failed write to the log. The replica stops, because the disk's contents are unknown until they are read
-/// again.
+/// A failed write to the log. The replica stops, because the disk's contents are unknown until they are read again.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// A disk operation failed.
@@ -38,7 +37,7 @@ pub enum LogError {
 }
 
 /// The minimum size of a segment on a full disk: enough for the term and vote of several elections.
-const SHORTEST_BYTES: u64 = 16 << 10;
+const MIN_SEGMENT_BYTES: u64 = 16 << 10;
 
 /// The open log. All writes go through it. It is read only once, in `recover`.
 pub(crate) struct Log<D> {
@@ -61,10 +60,10 @@ pub(crate) struct Log<D> {
     bytes_since_snapshot: u64,
     writing: Option<snapfile::Writing>,
     /// Obsolete snapshots, which are deleted incrementally.
-    going: Vec<String>,
+    obsolete_files: Vec<String>,
     fed: Option<fedfile::FedFile>,
     /// The size that the last snapshot from a feed had reached when the disk filled up.
-    fed_lacked: u64,
+    failed_transfer_bytes: u64,
     /// After a snapshot failed for lack of space, the next attempt waits for this many bytes of log.
     snapshot_after: u64,
     /// The disk is full: the reserve was released or could not be created.
@@ -73,7 +72,7 @@ pub(crate) struct Log<D> {
 }
 
 /// A write that is not durable yet. Its messages are withheld until [`Log::sync`].
-pub(crate) struct Wanted {
+pub(crate) struct PendingWrite {
     promises: Promises,
     batch: Pending,
 }
@@ -90,13 +89,11 @@ struct WrittenBatch {
     chain: Chain,
 }
 
-/// A file that reserves one segment of space, so that votes and commit indexes can still be written on a full
-/// disk.
+/// A file that reserves one segment of space, so that votes and commit indexes can still be written on a full disk.
 const RESERVE: &str = "reserve";
 
 impl<D: Disk> Log<D> {
-    /// Makes the recovered log durable and continues it in a new segment, so that existing data is never
-    /// overwritten.
+    /// Makes the recovered log durable and continues it in a new segment, so that existing data is never overwritten.
     pub(crate) fn start(
         disk: D,
         identity: Identity,
@@ -119,17 +116,17 @@ impl<D: Disk> Log<D> {
             snapshot_bytes: recovered.snapshot_bytes,
             bytes_since_snapshot: recovered.log_bytes,
             writing: None,
-            going: recovered.going,
+            obsolete_files: recovered.obsolete_files,
             fed: None,
-            fed_lacked: 0,
+            failed_transfer_bytes: 0,
             snapshot_after: 0,
             segments: recovered.segments,
             disk_full: false,
             rng: SmallRng::seed_from_u64(seed ^ recovered.next_sequence),
         };
-        log.secure_last(&recovered.last_segment)?;
+        log.rewrite_last_segment(&recovered.last_segment)?;
         log.new_segment(0)?;
-        log.relieve()?;
+        log.restore_reserve()?;
         Ok(log)
     }
 
@@ -139,7 +136,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Recreates the reserve file if it is missing and there is enough space.
-    pub(crate) fn relieve(&mut self) -> Result<(), LogError> {
+    pub(crate) fn restore_reserve(&mut self) -> Result<(), LogError> {
         let is_there = self.disk.list()?.iter().any(|name| name == RESERVE);
         if is_there && self.disk.length(RESERVE)? < self.segment_bytes {
             // A power loss or a kill truncated the file, so it reserves nothing.
@@ -167,7 +164,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Runs an operation that needs disk space. If the disk is full, it releases the reserve and retries.
-    fn with_room(&mut self, act: impl Fn(&mut D) -> Result<(), DiskError>) -> Result<(), LogError> {
+    fn with_reserve(&mut self, act: impl Fn(&mut D) -> Result<(), DiskError>) -> Result<(), LogError> {
         match act(&mut self.disk) {
             Err(error) if error.is_full() && self.disk.list()?.iter().any(|name| name == RESERVE) => {
                 tracing::error!("the disk is full: the store rejects writes until space is freed");
@@ -182,24 +179,24 @@ impl<D: Disk> Log<D> {
 
     /// Makes the recovered last segment durable by rewriting its valid part and replacing the original.
     ///
-    /// Data read at startup may never have reached the disk. A process killed between write and sync leaves
-    /// its last batch in the page cache, and after a failed sync it stays there as if it were durable
-    /// (docs/decisions/0122). Only the last segment can contain such data. `read` holds the bytes that
-    /// recovery validated; reading again might return the disk's version instead of the cache's.
-    fn secure_last(&mut self, read: &[u8]) -> Result<(), LogError> {
+    /// Data read at startup may never have reached the disk. A process killed between write and sync leaves its last batch in the
+    /// page cache, and after a failed sync it stays there as if it were durable (docs/decisions/0122). Only the last segment can
+    /// contain such data. `read` holds the bytes that recovery validated; reading again might return the disk's version instead
+    /// of the cache's.
+    fn rewrite_last_segment(&mut self, read: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
         let (name, length) = (last.name(), last.length);
         if planted!(ReadCountsAsDurable) {
             self.disk.truncate(&name, length)?;
             return Ok(self.disk.sync(&name)?);
         }
-        match self.write_aside(read) {
+        match self.write_temporary(read) {
             Err(LogError::Disk(error)) if error.is_full() => {
                 self.disk_full = true;
                 if self.disk.list()?.iter().any(|file| file == segment::TEMPORARY) {
                     self.disk.remove(segment::TEMPORARY)?;
                 }
-                return self.secure_in_place(&name, read);
+                return self.rewrite_in_place(&name, read);
             }
             written => written?,
         }
@@ -207,10 +204,10 @@ impl<D: Disk> Log<D> {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// The fallback for a full disk: rewriting in place needs no space, and truncating the tail frees some.
-    /// Only sectors that differ on disk are written. A power loss could damage them, but a batch that is
-    /// missing from the disk was never acknowledged.
-    fn secure_in_place(&mut self, name: &str, read: &[u8]) -> Result<(), LogError> {
+    /// The fallback for a full disk: rewriting in place needs no space, and truncating the tail frees some. Only sectors that
+    /// differ on disk are written. A power loss could damage them, but a batch that is missing from the disk was never
+    /// acknowledged.
+    fn rewrite_in_place(&mut self, name: &str, read: &[u8]) -> Result<(), LogError> {
         self.disk.truncate(name, read.len() as u64)?;
         self.disk.sync(name)?;
         match self.disk.read_back(name) {
@@ -220,21 +217,21 @@ impl<D: Disk> Log<D> {
                     self.disk.write_at(name, (at * SECTOR) as u64, sector)?;
                 }
             }
-            // The disk cannot read what the cache had. Bypass the cache, which would first try to read the
-            // rest of the last block.
+            // The disk cannot read what the cache had. Bypass the cache, which would first try to read the rest of the last
+            // block.
             Err(_) => self.disk.write_through(name, 0, read)?,
         }
         Ok(self.disk.sync(name)?)
     }
 
-    fn write_aside(&mut self, bytes: &[u8]) -> Result<(), LogError> {
-        self.with_room(|disk| disk.create(segment::TEMPORARY, 0))?;
-        self.with_room(|disk| disk.write_at(segment::TEMPORARY, 0, bytes))?;
+    fn write_temporary(&mut self, bytes: &[u8]) -> Result<(), LogError> {
+        self.with_reserve(|disk| disk.create(segment::TEMPORARY, 0))?;
+        self.with_reserve(|disk| disk.write_at(segment::TEMPORARY, 0, bytes))?;
         Ok(self.disk.sync(segment::TEMPORARY)?)
     }
 
-    /// Creates the log of a new store, with the hard state in its first batch. An initial state is written
-    /// before that, so that an interrupted creation can be detected.
+    /// Creates the log of a new store, with the hard state in its first batch. An initial state is written before that, so that
+    /// an interrupted creation can be detected.
     pub(crate) fn create(
         mut disk: D,
         identity: Identity,
@@ -268,8 +265,7 @@ impl<D: Disk> Log<D> {
         &self.hard_state
     }
 
-    /// Whether enough has been written since the last snapshot to justify another. The threshold grows with
-    /// the snapshot's size.
+    /// Whether enough has been written since the last snapshot to justify another. The threshold grows with the snapshot's size.
     pub(crate) fn wants_snapshot(&self, every_bytes: u64, applied: u64) -> bool {
         let due = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
         // A node that has received no entries has only terms and votes, and nothing to snapshot.
@@ -289,15 +285,15 @@ impl<D: Disk> Log<D> {
 
     /// Makes everything in `unsynced` durable, then returns the messages that waited for it.
     pub(crate) fn persist(&mut self, unsynced: Unsynced) -> Result<Promises, LogError> {
-        let wanted = self.want(unsynced)?;
-        self.sync(wanted)
+        let pending_write = self.prepare_write(unsynced)?;
+        self.sync(pending_write)
     }
 
-    /// Writes the batch and starts the sync, if appending to the current segment is all that is needed.
-    /// Nothing else is written until the result is passed to [`Log::sync`].
-    pub(crate) fn write_ahead(&mut self, unsynced: Unsynced) -> Result<Wanted, LogError> {
-        let mut wanted = self.want(unsynced)?;
-        wanted.batch = match wanted.batch {
+    /// Writes the batch and starts the sync, if appending to the current segment is all that is needed. Nothing else is written
+    /// until the result is passed to [`Log::sync`].
+    pub(crate) fn write_ahead(&mut self, unsynced: Unsynced) -> Result<PendingWrite, LogError> {
+        let mut pending_write = self.prepare_write(unsynced)?;
+        pending_write.batch = match pending_write.batch {
             Pending::Unwritten(batch) if self.fits(&batch) => {
                 let (bytes, written) = self.encode(batch);
                 self.disk.begin_write_through(&self.current_name, self.end, &bytes)?;
@@ -305,13 +301,13 @@ impl<D: Disk> Log<D> {
             }
             other => other,
         };
-        Ok(wanted)
+        Ok(pending_write)
     }
 
-    fn want(&mut self, unsynced: Unsynced) -> Result<Wanted, LogError> {
+    fn prepare_write(&mut self, unsynced: Unsynced) -> Result<PendingWrite, LogError> {
         let (hard_state, mut promises) = unsynced.into_parts();
         if let Some(state) = &promises.install {
-            self.begin_anew(state)?;
+            self.install_snapshot(state)?;
         }
         let wanted =
             promises.install.is_some() || !promises.entries.is_empty() || self.must_write(&hard_state);
@@ -322,12 +318,12 @@ impl<D: Disk> Log<D> {
             }
             false => Pending::Nothing,
         };
-        Ok(Wanted { promises, batch })
+        Ok(PendingWrite { promises, batch })
     }
 
     /// Completes the write and the sync, then returns the messages that waited for it.
-    pub(crate) fn sync(&mut self, wanted: Wanted) -> Result<Promises, LogError> {
-        let Wanted { mut promises, batch } = wanted;
+    pub(crate) fn sync(&mut self, pending_write: PendingWrite) -> Result<Promises, LogError> {
+        let PendingWrite { mut promises, batch } = pending_write;
         match batch {
             Pending::Nothing => {}
             Pending::Unwritten(batch) => promises.entries = self.append(batch)?,
@@ -362,14 +358,14 @@ impl<D: Disk> Log<D> {
                 self.writing = Some(writing);
                 Ok(())
             }
-            Err(error) => self.give_up_snapshot(error.into()),
+            Err(error) => self.abandon_snapshot(error.into()),
         }
     }
 
-    /// Writes the next `bytes` of the snapshot in progress, or more if `long_steps` is set. Once it is
-    /// complete, later calls delete the previous snapshot and the segments that the new one covers.
-    pub(crate) fn go_on(&mut self, bytes: usize, long_steps: bool) -> Result<(), LogError> {
-        if self.take_away()? {
+    /// Writes the next `bytes` of the snapshot in progress, or more if `long_steps` is set. Once it is complete, later calls
+    /// delete the previous snapshot and the segments that the new one covers.
+    pub(crate) fn continue_snapshot(&mut self, bytes: usize, long_steps: bool) -> Result<(), LogError> {
+        if self.delete_obsolete_step()? {
             return Ok(());
         }
         let Some(mut writing) = self.writing.take() else {
@@ -390,25 +386,25 @@ impl<D: Disk> Log<D> {
                 self.snapshot_after = 0;
                 Ok(())
             }
-            Err(error) => self.give_up_snapshot(error),
+            Err(error) => self.abandon_snapshot(error),
         }
     }
 
-    /// Whether the disk has space for a leader's snapshot of this size. Check this before accepting the
-    /// snapshot, which cannot be undone.
+    /// Whether the disk has space for a leader's snapshot of this size. Check this before accepting the snapshot, which cannot be
+    /// undone.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         // If the query fails, the disk error surfaces in a later operation that reports it.
         self.disk.room().is_ok_and(|room| room >= bytes + segment::HEADER_BYTES as u64)
     }
 
-    /// Abandons the snapshot in progress. It was a temporary file, so nothing is lost. Without space for a
-    /// snapshot, the log keeps growing.
-    fn give_up_snapshot(&mut self, error: LogError) -> Result<(), LogError> {
+    /// Abandons the snapshot in progress. It was a temporary file, so nothing is lost. Without space for a snapshot, the log
+    /// keeps growing.
+    fn abandon_snapshot(&mut self, error: LogError) -> Result<(), LogError> {
         match error {
             LogError::Disk(error) if error.is_full() => {
                 let _ = self.disk.remove(snapfile::TEMPORARY);
-                // Log writes need less space and continue. Each attempt briefly fills the disk for everyone,
-                // so larger snapshots wait longer.
+                // Log writes need less space and continue. Each attempt briefly fills the disk for everyone, so larger snapshots
+                // wait longer.
                 self.snapshot_after =
                     self.bytes_since_snapshot + self.segment_bytes.max(self.snapshot_bytes / 8);
                 Ok(())
@@ -422,18 +418,18 @@ impl<D: Disk> Log<D> {
         let older = std::mem::replace(&mut self.snapshot_index, index);
         self.snapshot_bytes = length;
         if older != 0 && older != index {
-            self.going.push(snapfile::name(older));
+            self.obsolete_files.push(snapfile::name(older));
         }
     }
 
     /// Deletes the next part of an obsolete snapshot. Returns false if there is none.
-    fn take_away(&mut self) -> Result<bool, LogError> {
-        let Some(name) = self.going.last() else { return Ok(false) };
+    fn delete_obsolete_step(&mut self) -> Result<bool, LogError> {
+        let Some(name) = self.obsolete_files.last() else { return Ok(false) };
         match self.disk.length(name)? {
             length if length > snapfile::AT_ONCE => self.disk.truncate(name, length - snapfile::AT_ONCE)?,
             _ => {
                 self.disk.remove(name)?;
-                self.going.pop();
+                self.obsolete_files.pop();
             }
         }
         Ok(true)
@@ -446,10 +442,9 @@ impl<D: Disk> Log<D> {
 
     /// Replaces the state and the log with a snapshot from the leader or a feed.
     ///
-    /// The snapshot file is written first, because `recover` prefers it to a log that ends earlier. The hard
-    /// state and the following entries are then written as one batch, so that a commit index never precedes
-    /// its entries.
-    fn begin_anew(&mut self, state: &State) -> Result<(), LogError> {
+    /// The snapshot file is written first, because `recover` prefers it to a log that ends earlier. The hard state and the
+    /// following entries are then written as one batch, so that a commit index never precedes its entries.
+    fn install_snapshot(&mut self, state: &State) -> Result<(), LogError> {
         self.writing = None;
         let length = match self.fed.take_if(|fed| fed.is_whole(state.applied_index)) {
             Some(fed) => fed.put(&mut self.disk)?,
@@ -460,8 +455,8 @@ impl<D: Disk> Log<D> {
         self.new_segment(0)
     }
 
-    /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first,
-    /// with a directory sync after each, so the remaining log never has a gap.
+    /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first, with a directory sync
+    /// after each, so the remaining log never has a gap.
     fn drop_covered(&mut self) -> Result<(), LogError> {
         while self.drop_oldest_covered()? {}
         Ok(())
@@ -499,7 +494,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Whether the current segment, which is preallocated, has space for twice this many bytes.
-    pub(crate) fn spares(&self, bytes: usize) -> bool {
+    pub(crate) fn has_headroom(&self, bytes: usize) -> bool {
         self.end + 2 * bytes as u64 <= self.current().length
     }
 
@@ -545,7 +540,8 @@ impl<D: Disk> Log<D> {
             self.disk.truncate(&self.current_name, self.end)?;
             self.disk.sync(&self.current_name)?;
         }
-        let least = segment::HEADER_BYTES as u64 + at_least.max(SHORTEST_BYTES.min(self.segment_bytes / 16));
+        let least =
+            segment::HEADER_BYTES as u64 + at_least.max(MIN_SEGMENT_BYTES.min(self.segment_bytes / 16));
         let mut segment = Segment {
             ordinal: self.segments.last().map_or(0, |last| last.ordinal + 1),
             first_sequence: self.next_sequence,
@@ -557,7 +553,7 @@ impl<D: Disk> Log<D> {
         };
         let name = segment.name();
         loop {
-            match self.with_room(|disk| disk.create(&name, segment.length)) {
+            match self.with_reserve(|disk| disk.create(&name, segment.length)) {
                 // The term and vote must still be stored, even though client writes are rejected.
                 Err(LogError::Disk(error)) if error.is_full() && segment.length > least => {
                     self.disk_full = true;

@@ -35,7 +35,7 @@ use crate::feed::serve::Feeder;
 use crate::gate::{self, Verdict};
 use crate::ids::{Millis, NodeId, Revision};
 use crate::log::outbound::{self, Cleared, Unsynced};
-use crate::log::{Log, LogError, Wanted};
+use crate::log::{Log, LogError, PendingWrite};
 use crate::state::State;
 use crate::storage::Memory;
 use crate::timing::Timing;
@@ -81,7 +81,7 @@ pub struct Replica<D: Disk> {
     now: Millis,
     effects: Vec<Effect>,
     /// A round that `outbox` started and `advance` will finish. Raft must not be touched in between.
-    held: Option<Held>,
+    held: Option<StartedRound>,
     /// The entries to apply, once `persist` has made that round durable.
     committed: Option<Vec<Entry>>,
     inbox: Vec<Input>,
@@ -105,7 +105,7 @@ impl<D: Disk> Replica<D> {
         match () {
             () if self.stopped => {}
             // Queued inputs keep their order.
-            () if self.is_amid_a_round() || !self.inbox.is_empty() => self.inbox.push(input),
+            () if self.is_in_round() || !self.inbox.is_empty() => self.inbox.push(input),
             () => self.take(input),
         }
     }
@@ -115,17 +115,17 @@ impl<D: Disk> Replica<D> {
     /// messages immediately. `advance` returns everything that it does not.
     pub fn outbox(&mut self, now: Millis) -> Vec<Effect> {
         self.now = self.now.max(now);
-        if self.stopped || self.rolled_back.is_some() || self.is_amid_a_round() || !self.inbox.is_empty() {
+        if self.stopped || self.rolled_back.is_some() || self.is_in_round() || !self.inbox.is_empty() {
             return Vec::new();
         }
-        self.ask_raft();
+        self.submit_to_raft();
         if !self.node.has_ready() {
             return Vec::new();
         }
         let mut ready = self.node.ready();
         let early = outbound::early(&mut ready, self.log.hard_state());
         let written = if early.is_empty() { None } else { self.write_ahead(&mut ready) };
-        self.held = Some(Held { ready, written });
+        self.held = Some(StartedRound { ready, written });
         let before = std::mem::take(&mut self.effects);
         self.send(early);
         std::mem::replace(&mut self.effects, before)
@@ -141,9 +141,9 @@ impl<D: Disk> Replica<D> {
             // `advance` reports the error. Nothing more is acknowledged.
             return Ok(Vec::new());
         }
-        let Some(Held { ready, written }) = self.held.take() else { return Ok(Vec::new()) };
+        let Some(StartedRound { ready, written }) = self.held.take() else { return Ok(Vec::new()) };
         let done = self.persist_round(ready, written);
-        self.give_out(done)
+        self.take_effects(done)
     }
 
     /// Persists the results of all inputs with one write and one sync, applies the committed entries, and
@@ -157,14 +157,14 @@ impl<D: Disk> Replica<D> {
         let done = self.rounds();
         let batches = self.log.batches();
         self.wrote = std::mem::replace(&mut self.batches, batches) != batches;
-        self.give_out(done)
+        self.take_effects(done)
     }
 
-    fn is_amid_a_round(&self) -> bool {
+    fn is_in_round(&self) -> bool {
         self.held.is_some() || self.committed.is_some()
     }
 
-    fn give_out(&mut self, done: Result<(), Fatal>) -> Result<Vec<Effect>, Fatal> {
+    fn take_effects(&mut self, done: Result<(), Fatal>) -> Result<Vec<Effect>, Fatal> {
         self.stopped |= done.is_err();
         done.map(|()| std::mem::take(&mut self.effects))
     }
@@ -235,15 +235,15 @@ impl<D: Disk> Replica<D> {
         // them.
         let kind = MessageType::from_i32(message.msg_type);
         if self.log.is_disk_full() {
-            let is_borne = match kind {
+            let fits_on_disk = match kind {
                 Some(MessageType::MsgAppend) => self.bears(&mut message.entries),
                 kind => kind != Some(MessageType::MsgSnapshot),
             };
-            if !is_borne {
+            if !fits_on_disk {
                 return self.refuse(from, "the disk is full");
             }
         }
-        match gate::judge(&self.node, from, &message) {
+        match gate::validate(&self.node, from, &message) {
             Verdict::Step => {}
             Verdict::StepSnapshot(_) if !self.log.has_room(bytes.len() as u64) => {
                 return self.refuse(from, "not enough disk space for the snapshot");
@@ -286,7 +286,7 @@ impl<D: Disk> Replica<D> {
 
     fn rounds(&mut self) -> Result<(), Fatal> {
         self.stop_if_rolled_back()?;
-        if let Some(Held { ready, written }) = self.held.take() {
+        if let Some(StartedRound { ready, written }) = self.held.take() {
             self.round(ready, written)?;
         }
         if let Some(committed) = self.committed.take() {
@@ -304,7 +304,7 @@ impl<D: Disk> Replica<D> {
         }
         if !self.started {
             self.started = true;
-            self.lead_at_once_if_alone()?;
+            self.campaign_if_sole_voter()?;
             self.rounds_while_ready()?;
         }
         self.keep_house()?;
@@ -323,18 +323,18 @@ impl<D: Disk> Replica<D> {
     }
 
     fn rounds_while_ready(&mut self) -> Result<(), Fatal> {
-        self.ask_raft();
+        self.submit_to_raft();
         while self.node.has_ready() {
             let ready = self.node.ready();
             self.round(ready, None)?;
-            self.ask_raft();
+            self.submit_to_raft();
         }
         Ok(())
     }
 
     /// A sole voter campaigns immediately. This is checked after the known committed entries are applied, so
     /// that the membership is current.
-    fn lead_at_once_if_alone(&mut self) -> Result<(), Fatal> {
+    fn campaign_if_sole_voter(&mut self) -> Result<(), Fatal> {
         let members = &self.state.members;
         if members.voters != [self.config.id] || members.is_joint() {
             return Ok(());
@@ -343,7 +343,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Submits what Raft accepts only between rounds: proposals, reads, and leaving a joint configuration.
-    fn ask_raft(&mut self) {
+    fn submit_to_raft(&mut self) {
         self.step_down_if_removed();
         self.flush_proposals();
         self.leave_joint_state();
@@ -412,7 +412,7 @@ impl<D: Disk> Replica<D> {
         self.send(messages);
         let mut committed = ready.take_committed_entries();
         let mut light = self.node.advance_append(ready);
-        let messages = outbound::afterwards(&mut light, &durable);
+        let messages = outbound::after_sync(&mut light, &durable);
         self.send(messages);
         committed.extend(light.take_committed_entries());
         Ok(committed)
@@ -445,9 +445,7 @@ impl<D: Disk> Replica<D> {
     fn send(&mut self, messages: Vec<Cleared>) {
         for message in messages {
             match message.is_longer_than(limits::APPEND_BYTES) {
-                true => {
-                    message.in_parts(limits::APPEND_BYTES).into_iter().for_each(|part| self.send_one(part))
-                }
+                true => message.split(limits::APPEND_BYTES).into_iter().for_each(|part| self.send_one(part)),
                 false => self.send_one(message),
             }
         }
@@ -504,10 +502,10 @@ impl<D: Disk> Replica<D> {
 }
 
 /// The round's pending write, if it has already started.
-type Written = Option<Result<Wanted, LogError>>;
+type Written = Option<Result<PendingWrite, LogError>>;
 
 /// A round in progress, whose `Ready` has been taken from Raft.
-struct Held {
+struct StartedRound {
     ready: Ready,
     written: Written,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::recent::Recent;
 use super::sending::Sending;
-use super::{Batch, FedEntry, Feed, News, Place, Reason, SANE, Scope, Want, encode};
+use super::{Batch, FedEntry, Feed, News, Place, Reason, Scope, TERM_INDEX_LIMIT, Want, encode};
 use crate::ids::{Millis, NodeId};
 use crate::members::Members;
 use crate::storage::Memory;
@@ -178,7 +178,7 @@ impl Feeder {
         stream: u64,
         (index, fits): (u64, bool),
     ) {
-        let known = |feed: &&mut Feeding| feed.stream == stream && index < SANE;
+        let known = |feed: &&mut Feeding| feed.stream == stream && index < TERM_INDEX_LIMIT;
         let Some(feed) = self.feeds.get_mut(&from).filter(known) else { return };
         feed.heard = now;
         if index > feed.acked {

@@ -33,8 +33,8 @@ impl<D: Disk> Log<D> {
         self.drop_fed()?;
         // The last one needed more than there is: the disk is not filled up for nothing again. It may have been a bigger state, so
         // that each time a little less is asked for.
-        if self.fed_lacked > 0 && !self.has_room(self.fed_lacked + self.segment_bytes) {
-            self.fed_lacked -= self.fed_lacked / 8;
+        if self.failed_transfer_bytes > 0 && !self.has_room(self.failed_transfer_bytes + self.segment_bytes) {
+            self.failed_transfer_bytes -= self.failed_transfer_bytes / 8;
             return Ok(false);
         }
         let file = match Aside::create(&mut self.disk, TEMPORARY) {
@@ -57,7 +57,7 @@ impl<D: Disk> Log<D> {
         };
         let full = matches!(&written, Err(error) if error.is_full());
         if !has_room || full {
-            self.fed_lacked = fed.file.length + bytes.len() as u64;
+            self.failed_transfer_bytes = fed.file.length + bytes.len() as u64;
             self.disk.remove(TEMPORARY)?;
             return Ok(false);
         }
@@ -74,7 +74,7 @@ impl<D: Disk> Log<D> {
         if let Some(fed) = &mut self.fed {
             fed.file.check(&mut self.disk)?;
             fed.whole = true;
-            self.fed_lacked = 0;
+            self.failed_transfer_bytes = 0;
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ impl Cleared {
     /// Splits an append whose entries exceed `most` bytes. raft-rs extends an unsent append without a size
     /// limit, so everything that a follower is missing could end up in one message, which the follower would
     /// reject as too large.
-    pub(crate) fn in_parts(self, most: u64) -> Vec<Cleared> {
+    pub(crate) fn split(self, most: u64) -> Vec<Cleared> {
         let Cleared(mut rest) = self;
         let mut parts = Vec::new();
         let mut bytes = 0;
@@ -111,7 +111,7 @@ pub(crate) fn early(ready: &mut Ready, durable: &HardState) -> Vec<Cleared> {
 
 /// Takes the messages that Raft produced once a `Ready` was durable. Only a leader has any. The `Durable`
 /// argument proves that the `Ready` was persisted.
-pub(crate) fn afterwards(light: &mut LightReady, _proof: &Durable) -> Vec<Cleared> {
+pub(crate) fn after_sync(light: &mut LightReady, _proof: &Durable) -> Vec<Cleared> {
     light.take_messages().into_iter().map(Cleared).collect()
 }
 
@@ -141,7 +141,7 @@ impl Unsynced {
         Unsynced { hard_state, promises }
     }
 
-    /// Only for `Log::write`.
+    /// Only for `Log::prepare_write`.
     pub(super) fn into_parts(self) -> (HardState, Promises) {
         (self.hard_state, self.promises)
     }

@@ -1,8 +1,8 @@
 //! Reads the log at startup and distinguishes a torn write from corruption.
 //!
-//! An incomplete last batch is a torn write and is discarded, whatever it contains. Any other damage is
-//! reported as corruption and never repaired. Recovery writes only to remove leftovers of interrupted
-//! operations; `Log::start` then makes what was read durable.
+//! An incomplete last batch is a torn write and is discarded, whatever it contains. Any other damage is reported as corruption
+//! and never repaired. Recovery writes only to remove leftovers of interrupted operations; `Log::start` then makes what was read
+//! durable.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -127,7 +127,7 @@ pub(crate) struct Found {
     pub(crate) snapshot_index: u64,
     pub(crate) snapshot_bytes: u64,
     /// Obsolete files that are too large to delete in one step.
-    pub(crate) going: Vec<String>,
+    pub(crate) obsolete_files: Vec<String>,
     pub(crate) log_bytes: u64,
     /// The valid part of the last segment, as it was read.
     pub(crate) last_segment: Vec<u8>,
@@ -157,18 +157,21 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
     let names = disk.list()?;
     let mut ordinals: Vec<u64> = names.iter().filter_map(|name| segment::ordinal(name)).collect();
     ordinals.sort_unstable();
-    let (snapshot, replay) = read_both(disk, identity, &names, &ordinals)?;
+    let (snapshot, replay) = read_snapshot_and_log(disk, identity, &names, &ordinals)?;
     let mut replay = replay?;
     let mut stale = std::mem::take(&mut replay.stale);
-    let mut found =
-        if replay.found.segments.is_empty() { Err(never_made(&snapshot)) } else { replay.finish(snapshot) };
+    let mut found = if replay.found.segments.is_empty() {
+        Err(missing_log_error(&snapshot))
+    } else {
+        replay.finish(snapshot)
+    };
     if matches!(&found, Err(error) if !matches!(error, OpenError::Empty)) {
         return found;
     }
     let index = found.as_ref().map_or(0, |found| found.snapshot_index);
     stale.extend(names.iter().filter(|name| is_leftover(name, index)).cloned());
     if let Ok(found) = &mut found {
-        found.going = set_apart(disk, &mut stale)?;
+        found.obsolete_files = defer_large_deletions(disk, &mut stale)?;
         found.snapshot_bytes = if index == 0 { 0 } else { disk.length(&snapfile::name(index))? };
     }
     clean(disk, stale)?;
@@ -178,7 +181,7 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
 type Snapshot = Option<(String, u64, State)>;
 
 /// Reads the snapshot and the log after it. If the snapshot is large, the log is read on another thread.
-fn read_both<'a, D: Disk>(
+fn read_snapshot_and_log<'a, D: Disk>(
     disk: &D,
     identity: &'a Identity,
     names: &[String],
@@ -203,8 +206,8 @@ fn read_both<'a, D: Disk>(
     })
 }
 
-/// The oldest segments that the snapshot at `index` makes obsolete, which a running log would drop one by
-/// one. A segment whose own or next header is invalid is left for `Replay` to check.
+/// The oldest segments that the snapshot at `index` makes obsolete, which a running log would drop one by one. A segment whose
+/// own or next header is invalid is left for `Replay` to check.
 fn covered<D: Disk>(
     disk: &D,
     identity: &Identity,
@@ -235,8 +238,8 @@ fn covered<D: Disk>(
     Ok(segments)
 }
 
-/// Replays all uncovered segments, and as many covered ones as it takes to find a batch, because the term and
-/// vote are stored only in batches.
+/// Replays all uncovered segments, and as many covered ones as it takes to find a batch, because the term and vote are stored
+/// only in batches.
 fn replay<'a, D: Disk>(
     disk: &D,
     identity: &'a Identity,
@@ -260,34 +263,31 @@ fn replay<'a, D: Disk>(
     }
 }
 
-/// Moves files that are too large to delete during startup out of `stale`, and returns them for incremental
-/// deletion.
-fn set_apart<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<String>, DiskError> {
+/// Moves files that are too large to delete during startup out of `stale`, and returns them for incremental deletion.
+fn defer_large_deletions<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<String>, DiskError> {
     let is_big = |disk: &D, name: &str| disk.length(name).map(|length| length > snapfile::AT_ONCE);
-    let mut going = Vec::new();
+    let mut obsolete_files = Vec::new();
     // The temporary name will be reused. The rename replaces any existing file of the other name.
     if stale.iter().any(|name| name == snapfile::TEMPORARY) && is_big(disk, snapfile::TEMPORARY)? {
         disk.rename(snapfile::TEMPORARY, snapfile::OLD)?;
         stale.retain(|name| name != snapfile::TEMPORARY && name != snapfile::OLD);
-        going.push(snapfile::OLD.to_owned());
+        obsolete_files.push(snapfile::OLD.to_owned());
     }
     for name in std::mem::take(stale) {
-        // Segments and partial snapshots from a feed are deleted immediately, because their names will be
-        // reused.
+        // Segments and partial snapshots from a feed are deleted immediately, because their names will be reused.
         let may_wait = name == snapfile::OLD || snapfile::index(&name).is_some();
         match may_wait && is_big(disk, &name)? {
-            true => going.push(name),
+            true => obsolete_files.push(name),
             false => stale.push(name),
         }
     }
-    going.sort();
-    going.dedup();
-    Ok(going)
+    obsolete_files.sort();
+    obsolete_files.dedup();
+    Ok(obsolete_files)
 }
 
-/// The error for a store without segments: it never existed, its creation was interrupted, or only the
-/// snapshot is left.
-fn never_made(snapshot: &Snapshot) -> OpenError {
+/// The error for a store without segments: it never existed, its creation was interrupted, or only the snapshot is left.
+fn missing_log_error(snapshot: &Snapshot) -> OpenError {
     match snapshot {
         // A restored or recovered cluster starts with a snapshot.
         Some((file, sequence, state)) if *sequence > 0 || !state.objects.is_empty() => {
@@ -297,8 +297,8 @@ fn never_made(snapshot: &Snapshot) -> OpenError {
     }
 }
 
-/// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file
-/// that the new one supersedes is about to be removed.
+/// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file that the new one
+/// supersedes is about to be removed.
 fn clean<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
     disk.sync_dir()?;
     if stale.is_empty() {
@@ -336,8 +336,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Batches are written only after the header is durable, so an invalid header followed by nothing but
-    /// zeros means an interrupted creation.
+    /// Batches are written only after the header is durable, so an invalid header followed by nothing but zeros means an
+    /// interrupted creation.
     fn broken_header(&mut self, name: &str, bytes: &[u8], is_last: bool) -> Result<(), OpenError> {
         let body = bytes.get(segment::HEADER_BYTES..).unwrap_or_default();
         if !is_last || body.iter().any(|byte| *byte != 0) {
@@ -397,7 +397,7 @@ impl Replay<'_> {
                 return Err(corrupt(name, at, "a batch is corrupted and later segments follow it"));
             }
             if !planted!(DamageTakenForTear) {
-                judge_tail(name, at, rest, header, self.found.next_sequence)?;
+                classify_tail(name, at, rest, header, self.found.next_sequence)?;
             }
             self.found.cut = Some((name.to_owned(), at as u64));
             return Ok(at);
@@ -419,8 +419,8 @@ impl Replay<'_> {
         let found = &mut self.found;
         for entry in batch.entries {
             if (1..=found.base.0).contains(&entry.index) {
-                // A new leader replaced the entries that precede this segment. The snapshot covers them, or
-                // the earlier segments would still exist.
+                // A new leader replaced the entries that precede this segment. The snapshot covers them, or the earlier segments
+                // would still exist.
                 found.entries.clear();
                 found.base = (entry.index - 1, 0);
                 found.last = found.base;
@@ -462,14 +462,12 @@ impl Replay<'_> {
         }
         match found.term_at(index) == Some(term) {
             true => found.forget_to(index, term),
-            // The crash happened after the leader's snapshot was installed, but before the new log was
-            // started.
+            // The crash happened after the leader's snapshot was installed, but before the new log was started.
             false => found.restart_at(index, term),
         }
         found.hard_state.commit = found.hard_state.commit.max(index);
         if found.hard_state.term < found.last.1 {
-            // This happens only after an interrupted snapshot install, so this node cannot have voted in that
-            // term.
+            // This happens only after an interrupted snapshot install, so this node cannot have voted in that term.
             found.hard_state.term = found.last.1;
             found.hard_state.vote = 0;
         }
@@ -511,9 +509,15 @@ impl Found {
     }
 }
 
-/// Classifies an incomplete tail as a torn write (`Ok`) or as corruption. The segment's salt ensures that
-/// other data cannot be mistaken for a batch.
-fn judge_tail(name: &str, at: usize, rest: &[u8], segment: &Segment, expected: u64) -> Result<(), OpenError> {
+/// Classifies an incomplete tail as a torn write (`Ok`) or as corruption. The segment's salt ensures that other data cannot be
+/// mistaken for a batch.
+fn classify_tail(
+    name: &str,
+    at: usize,
+    rest: &[u8],
+    segment: &Segment,
+    expected: u64,
+) -> Result<(), OpenError> {
     let salt = segment.salt;
     if let Some(header) = batch::decode_header(rest, salt) {
         let beyond = rest.get(header.span()..).unwrap_or_default();

@@ -57,7 +57,7 @@ impl<D: Disk> Replica<D> {
             }
             Some(EntryType::EntryNormal) if entry.data.is_empty() => {
                 self.state.mark_applied(entry.index, entry.term, &entry.data);
-                self.change_overtaken(entry.index, entry.term);
+                self.change_superseded(entry.index, entry.term);
                 Ok(())
             }
             Some(EntryType::EntryNormal) => self.apply_command(entry),

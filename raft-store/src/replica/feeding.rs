@@ -251,7 +251,7 @@ impl<D: Disk> Replica<D> {
         // What its feeder named as leader may hold other things too: no read is answered by what that said.
         if !self.is_member() {
             self.node.raft.leader_id = raft::INVALID_ID;
-            self.reads.distrust();
+            self.reads.discard_confirmations();
         }
     }
 

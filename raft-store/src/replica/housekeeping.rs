@@ -108,7 +108,7 @@ impl<D: Disk> Replica<D> {
         {
             self.log.begin_snapshot(&self.state, commit)?;
         }
-        self.log.go_on(self.config.snapshot_step_bytes, self.slow_disk.is_light())?;
+        self.log.continue_snapshot(self.config.snapshot_step_bytes, self.slow_disk.is_light())?;
         Ok(())
     }
 

@@ -34,7 +34,7 @@ impl Membership {
 
 impl<D: Disk> Replica<D> {
     pub(super) fn take_change(&mut self, id: ProposalId, changes: &[MemberChange]) {
-        let outcome = match self.judge_change(changes) {
+        let outcome = match self.validate_change(changes) {
             Ok(true) => match self.propose_change(id, changes) {
                 Ok(()) => return,
                 Err(refusal) => Outcome::Refused(refusal),
@@ -46,7 +46,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Validates a change, and returns whether it has any effect.
-    fn judge_change(&self, changes: &[MemberChange]) -> Result<bool, Outcome> {
+    fn validate_change(&self, changes: &[MemberChange]) -> Result<bool, Outcome> {
         if !self.leads() {
             return Err(Outcome::NotLeader { leader: self.leader() });
         }
@@ -108,7 +108,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Fails a change that raft-rs silently replaced with an empty entry.
-    pub(super) fn change_overtaken(&mut self, index: u64, term: u64) {
+    pub(super) fn change_superseded(&mut self, index: u64, term: u64) {
         let ours = |change: &mut Change| change.index == index && change.term == term;
         if let Some(change) = self.membership.change.take_if(ours) {
             self.answer(Some(change.id), Outcome::Refused(Refusal::Overtaken));
@@ -174,7 +174,7 @@ mod tests {
     use crate::sim_disk::MemDisk;
 
     #[test]
-    fn a_change_that_raft_turns_down_is_answered_and_the_next_one_is_taken() {
+    fn a_change_that_raft_drops_fails_and_the_next_one_is_accepted() {
         let config = Config::new(NodeId(1), ClusterId([1; 16]), 1);
         let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
         replica.advance(Millis(1)).unwrap();

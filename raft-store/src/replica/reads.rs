@@ -138,7 +138,7 @@ impl Reads {
 
     /// Discards confirmed indexes and retries all reads, because the node that confirmed them may have
     /// diverged.
-    pub(super) fn distrust(&mut self) {
+    pub(super) fn discard_confirmations(&mut self) {
         let rounds = std::mem::take(&mut self.rounds);
         self.waiting.extend(rounds.into_iter().flat_map(|round| round.reads));
     }

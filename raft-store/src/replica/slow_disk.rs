@@ -66,7 +66,7 @@ impl<D: Disk> Replica<D> {
         let Some(last) = entries.iter().rposition(is_a_leaders_own) else { return entries.is_empty() };
         entries.truncate(last + 1);
         entries.iter().all(is_a_leaders_own)
-            || self.log.spares(entries.iter().map(prost::Message::encoded_len).sum())
+            || self.log.has_headroom(entries.iter().map(prost::Message::encoded_len).sum())
     }
 
     /// Looks whether there is room again, and gives up leading where the disk does not serve it.
@@ -76,7 +76,7 @@ impl<D: Disk> Replica<D> {
         }
         self.slow_disk.looked = self.now;
         if self.log.is_disk_full() {
-            self.log.relieve()?;
+            self.log.restore_reserve()?;
         }
         if !self.log.is_disk_full() {
             self.slow_disk.in_vain = 0;

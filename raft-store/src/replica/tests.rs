@@ -176,7 +176,7 @@ fn a_leader_holds_only_so_many_rounds_of_reads_for_its_peers() {
     let entries = vec![Entry { data: context(1 << 40).encode(), ..Entry::default() }];
     let kind = MessageType::MsgReadIndex;
     let message = Message { msg_type: kind as i32, from: 2, to: 1, entries, ..Message::default() };
-    let verdict = gate::judge(&replica.node, PEER, &message);
+    let verdict = gate::validate(&replica.node, PEER, &message);
     assert!(matches!(verdict, Verdict::Refuse(_)), "one more of a member");
     replica.take_feed(NodeId(3), 0, Feed::AskIndex { boot: 1, counter: 1 });
     assert_eq!(replica.node.raft.pending_read_count(), limits::PENDING_READS, "one more of an observer");

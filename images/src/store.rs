@@ -139,8 +139,8 @@ impl ImageStore {
     pub fn document(&self, digest: &Digest) -> Result<Vec<u8>, ManifestError> {
         let read = || files::read_bounded(File::open(self.blob(digest))?, manifest::DOCUMENT_MAX);
         let bytes = read();
-        if blob::reads_damaged(digest, bytes.as_deref().map(Digest::of)) {
-            self.put_aside(digest);
+        if blob::is_corrupt_read(digest, bytes.as_deref().map(Digest::of)) {
+            self.quarantine(digest);
             return Err(ManifestError::Damaged(*digest));
         }
         bytes.map_err(|source| ManifestError::Unreadable { digest: *digest, source })

@@ -58,23 +58,23 @@ impl ImageStore {
     /// Rereads a blob. If it no longer matches its digest, quarantines it and returns false.
     pub fn verify(&self, digest: &Digest) -> bool {
         let read = File::open(self.blob(digest)).and_then(Digest::of_reader);
-        let damaged = reads_damaged(digest, read.as_ref().copied());
+        let damaged = is_corrupt_read(digest, read.as_ref().copied());
         if damaged {
-            self.put_aside(digest);
+            self.quarantine(digest);
         }
         !damaged
     }
 
     /// Quarantines a corrupted blob, so that it counts as missing. Its data is kept until a good copy
     /// arrives.
-    pub(crate) fn put_aside(&self, digest: &Digest) {
+    pub(crate) fn quarantine(&self, digest: &Digest) {
         // If the rename fails, the corruption is detected again next time.
-        let _ = fs::rename(self.blob(digest), aside(&self.blobs, digest));
+        let _ = fs::rename(self.blob(digest), quarantine_path(&self.blobs, digest));
     }
 
     /// Whether the blob is missing because it was quarantined.
     pub fn is_damaged(&self, digest: &Digest) -> bool {
-        !self.has(digest) && aside(&self.blobs, digest).exists()
+        !self.has(digest) && quarantine_path(&self.blobs, digest).exists()
     }
 
     /// Makes a staged, verified and synced file visible under its digest.
@@ -107,17 +107,17 @@ impl Ingest {
 
 pub(super) fn publish(blobs: &Path, staged: &Path, digest: &Digest) -> io::Result<()> {
     fs::rename(staged, blobs.join(digest.hex()))?;
-    let _ = fs::remove_file(aside(blobs, digest));
+    let _ = fs::remove_file(quarantine_path(blobs, digest));
     File::open(blobs)?.sync_all()
 }
 
 /// Whether the data has the wrong digest or the disk cannot read it. Other errors do not indicate corruption.
-pub(crate) fn reads_damaged(digest: &Digest, read: Result<Digest, &io::Error>) -> bool {
+pub(crate) fn is_corrupt_read(digest: &Digest, read: Result<Digest, &io::Error>) -> bool {
     read.map_or_else(|error| error.raw_os_error() == Some(libc::EIO), |got| got != *digest)
 }
 
 /// The path of a quarantined blob. It is not a valid digest, so it is never mistaken for a blob.
-fn aside(blobs: &Path, digest: &Digest) -> PathBuf {
+fn quarantine_path(blobs: &Path, digest: &Digest) -> PathBuf {
     blobs.join(format!("{}{DAMAGED}", digest.hex()))
 }
 

@@ -16,12 +16,12 @@ use crate::settings::Settings;
 use crate::upstream::{Dialer, Endpoint, IDLE, Lease};
 
 /// The maximum number of endpoints that one request tries.
-const TRIES: usize = 5;
+const MAX_ENDPOINTS_TRIED: usize = 5;
 /// How often a waiting request checks whether it is still making progress.
-const LOOK: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A request that cannot be retried reuses a connection only if it has been idle for less than this. No
 /// server closes one that soon.
-const FRESH: Duration = Duration::from_millis(900);
+const SAFE_IDLE_TIME: Duration = Duration::from_millis(900);
 
 /// The endpoints of a backend.
 pub struct Pool {
@@ -30,7 +30,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    pub async fn ask(
+    pub async fn forward(
         &self,
         mut request: Request<Upload>,
         settings: &Settings,
@@ -38,10 +38,10 @@ impl Pool {
         entry: &mut Entry,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let progress = request.body().progress();
-        let may_repeat = progress.is_none() && request.method().is_idempotent();
+        let may_retry = progress.is_none() && request.method().is_idempotent();
         let (later, first) =
             self.endpoints.split_at(self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1));
-        let (mut failure, mut tries) = (StatusCode::SERVICE_UNAVAILABLE, 0..TRIES);
+        let (mut failure, mut tries) = (StatusCode::SERVICE_UNAVAILABLE, 0..MAX_ENDPOINTS_TRIED);
         for endpoint in first.iter().chain(later) {
             let is_lost = || {
                 endpoint.is_lost.load(Relaxed)
@@ -54,13 +54,15 @@ impl Pool {
             failure = StatusCode::BAD_GATEWAY;
             // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
             // new one.
-            let mut kept = endpoint.reuse(if may_repeat { IDLE } else { FRESH });
-            for _ in 0..=usize::from(kept.is_some()) {
-                let mut lease = match kept.take() {
+            let mut reused = endpoint.reuse(if may_retry { IDLE } else { SAFE_IDLE_TIME });
+            for _ in 0..=usize::from(reused.is_some()) {
+                let mut lease = match reused.take() {
                     Some(lease) => lease,
-                    None => match wait(Box::pin(endpoint.dial(dialer)).as_mut(), settings.connect, || {
-                        (!is_lost()).then_some(0)
-                    })
+                    None => match await_with_progress(
+                        Box::pin(endpoint.dial(dialer)).as_mut(),
+                        settings.connect,
+                        || (!is_lost()).then_some(0),
+                    )
                     .await
                     {
                         Some(Ok(lease)) => lease,
@@ -71,19 +73,20 @@ impl Pool {
                         }
                     },
                 };
-                let spare = may_repeat.then(|| copy(&request));
-                let moved = || {
-                    let is_hopeless = may_repeat && is_lost() || endpoint.is_dead(dialer);
-                    (!is_hopeless).then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
+                let retry_copy = may_retry.then(|| copy(&request));
+                let progress_marker = || {
+                    let should_abort = may_retry && is_lost() || endpoint.is_dead(dialer);
+                    (!should_abort).then(|| progress.as_ref().map_or(0, |body| body.bytes.load(Relaxed)))
                 };
-                let outcome = wait(pin!(lease.send(request)), settings.answer, moved).await;
+                let outcome =
+                    await_with_progress(pin!(lease.send(request)), settings.answer, progress_marker).await;
                 if let Some(fault) = progress.as_ref().and_then(|body| body.fault.get()) {
                     return Err(*fault);
                 }
                 request = match outcome {
                     Some(Ok(response)) => return Ok((response, lease)),
-                    Some(Err(mut error)) => error.take_message().or(spare).ok_or(failure)?,
-                    None => spare.filter(|_| is_lost()).ok_or(StatusCode::GATEWAY_TIMEOUT)?,
+                    Some(Err(mut error)) => error.take_message().or(retry_copy).ok_or(failure)?,
+                    None => retry_copy.filter(|_| is_lost()).ok_or(StatusCode::GATEWAY_TIMEOUT)?,
                 };
                 if is_lost() {
                     break;
@@ -95,18 +98,18 @@ impl Pool {
 }
 
 /// Awaits `work`. Gives up if `progress_marker` returns the same value for `limit`, or returns `None`.
-async fn wait<F: Future>(
+async fn await_with_progress<F: Future>(
     mut work: Pin<&mut F>,
     limit: Duration,
-    moved: impl Fn() -> Option<u64>,
+    progress_marker: impl Fn() -> Option<u64>,
 ) -> Option<F::Output> {
     let (mut last, mut waited) = (0, Duration::ZERO);
     while waited < limit {
-        if let Ok(done) = tokio::time::timeout(LOOK, &mut work).await {
+        if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             return Some(done);
         }
-        let now = moved()?;
-        (last, waited) = (now, if now == last { waited + LOOK } else { Duration::ZERO });
+        let now = progress_marker()?;
+        (last, waited) = (now, if now == last { waited + PROGRESS_INTERVAL } else { Duration::ZERO });
     }
     None
 }

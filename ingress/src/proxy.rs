@@ -149,7 +149,7 @@ impl Proxy {
         let table = self.table();
         let route = table.routes.find(&host, &path).ok_or(StatusCode::NOT_FOUND)?;
         entry.owner = Some(route.owner.clone());
-        let (settings, backend) = route.leads.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        let (settings, backend) = route.destination.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         if !settings.admits(client.address) {
             return Err(StatusCode::FORBIDDEN);
         }
@@ -184,7 +184,7 @@ impl Proxy {
             .filter(|pool| !pool.endpoints.is_empty())
             .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let request = spoken(head, body, pool.endpoints[0].protocol).ok_or(BAD)?;
-        let (mut response, _lease) = pool.ask(request, settings, &self.dialer, entry).await?;
+        let (mut response, _lease) = pool.forward(request, settings, &self.dialer, entry).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             client.signs.is_upgraded.store(upgrade.is_some(), Relaxed);
             clock::spawn(tunnel(

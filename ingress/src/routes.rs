@@ -38,7 +38,7 @@ enum Match {
     /// Matches a prefix of whole path segments.
     Prefix,
     /// Matches a prefix of characters.
-    Beginning,
+    StringPrefix,
     Pattern(Regex),
 }
 
@@ -49,7 +49,7 @@ pub struct Route {
     by: Match,
     /// The settings and the backend's index in [`Routes::backends`]. `None` if the route is misconfigured; it
     /// still matches, so that its requests do not fall through to another route.
-    pub(crate) leads: Option<(Arc<Settings>, usize)>,
+    pub(crate) destination: Option<(Arc<Settings>, usize)>,
 }
 
 #[derive(Default)]
@@ -72,8 +72,8 @@ impl Routes {
         let owner: Arc<str> = format!("{}/{}", ingress.namespace(), ingress.name()).into();
         for rule in ingress.list("/spec/rules") {
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
-                let leads = self.backend(ingress, &settings, &path["backend"], &mut faults);
-                let route = Route::of(path, has_patterns(ingress), owner.clone(), leads, &mut faults);
+                let destination = self.backend(ingress, &settings, &path["backend"], &mut faults);
+                let route = Route::of(path, has_patterns(ingress), owner.clone(), destination, &mut faults);
                 let routes = self.paths.entry(key(&rule["host"])).or_default();
                 let is_same = |other: &&Route| other.rank() == route.rank() && other.path == route.path;
                 match routes.iter().find(is_same) {
@@ -92,13 +92,13 @@ impl Routes {
             }
         }
         if let Some(backend) = ingress.0["spec"].get("defaultBackend") {
-            let leads = self.backend(ingress, &settings, backend, &mut faults);
+            let destination = self.backend(ingress, &settings, backend, &mut faults);
             for host in hosts(ingress).chain(ingress.list("/spec/rules").is_empty().then(String::new)) {
                 let route = Route {
                     owner: owner.clone(),
                     path: String::new(),
                     by: Match::Prefix,
-                    leads: leads.clone(),
+                    destination: destination.clone(),
                 };
                 self.defaults.entry(host).or_insert(route);
             }
@@ -187,7 +187,7 @@ impl Route {
         said: &Value,
         has_patterns: bool,
         owner: Arc<str>,
-        mut leads: Option<(Arc<Settings>, usize)>,
+        mut destination: Option<(Arc<Settings>, usize)>,
         faults: &mut Vec<String>,
     ) -> Route {
         let text = said["path"].as_str().unwrap_or("");
@@ -195,7 +195,7 @@ impl Route {
         let (path, by) = match (said["pathType"].as_str(), text.find(OPERATORS).filter(|_| has_patterns)) {
             (Some("Exact"), _) => (&*plain, Match::Exact),
             (Some("Prefix"), None) => (plain.trim_end_matches('/'), Match::Prefix),
-            (_, None) => (&*plain, Match::Beginning),
+            (_, None) => (&*plain, Match::StringPrefix),
             (_, Some(at)) => {
                 let mut pattern = RegexBuilder::new(&format!("^(?is:{text})"));
                 match pattern.size_limit(PATTERN_BYTES).build() {
@@ -203,13 +203,13 @@ impl Route {
                     Err(error) => {
                         let why = error.to_string().lines().last().unwrap_or("").replace("error: ", "");
                         faults.push(format!("The path {text:?} returns 503: {why}"));
-                        leads = None;
-                        (text[..at].trim_end_matches('.'), Match::Beginning)
+                        destination = None;
+                        (text[..at].trim_end_matches('.'), Match::StringPrefix)
                     }
                 }
             }
         };
-        Route { owner, path: path.into(), by, leads }
+        Route { owner, path: path.into(), by, destination }
     }
 
     /// The sort key: exact paths first, then longer paths.
@@ -223,7 +223,7 @@ impl Route {
             Match::Prefix => {
                 path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
-            Match::Beginning => path.starts_with(&self.path),
+            Match::StringPrefix => path.starts_with(&self.path),
             Match::Pattern(pattern) => pattern.is_match(path),
         }
     }

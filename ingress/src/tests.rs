@@ -57,7 +57,7 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
     );
     let find = |routes: &Routes, url: &str| {
         let (host, path) = url.split_at(url.find('/')?);
-        Some(routes.find(host, &target::canonical(path)?)?.leads.as_ref()?.1)
+        Some(routes.find(host, &target::canonical(path)?)?.destination.as_ref()?.1)
     };
     for (rule, urls) in [
         (Some(0), "a.test/ a.test/xy a.test/X a.test/z a.test/.well-known"),
@@ -89,7 +89,7 @@ fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
         let mut routes = Routes::default();
         add(&mut routes, &ingress(&[], &[" Prefix /"]));
         let said = add(&mut routes, &ingress(&[(name, text)], &[&format!(" Prefix {path}")]));
-        assert!(said.contains(told) && routes.find("", "/x").unwrap().leads.is_none(), "{said}");
+        assert!(said.contains(told) && routes.find("", "/x").unwrap().destination.is_none(), "{said}");
     }
 }
 

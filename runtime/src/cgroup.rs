@@ -105,7 +105,7 @@ impl Cgroups {
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
     /// created.
     pub fn weigh_pod(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
-        self.weigh(&format!("{}/pod{uid}", self.parent), shares)
+        self.set_cpu_weight(&format!("{}/pod{uid}", self.parent), shares)
     }
 
     /// Sets a container's CPU weight relative to the others in its pod.
@@ -115,10 +115,10 @@ impl Cgroups {
         name: &ContainerName,
         shares: u64,
     ) -> Result<(), CgroupError> {
-        self.weigh(&self.container(uid, name), shares)
+        self.set_cpu_weight(&self.container(uid, name), shares)
     }
 
-    fn weigh(&self, path: &str, shares: u64) -> Result<(), CgroupError> {
+    fn set_cpu_weight(&self, path: &str, shares: u64) -> Result<(), CgroupError> {
         let shares = shares.clamp(2, 262_144);
         for hierarchy in
             self.hierarchies.iter().filter(|h| self.unified || h.controllers.iter().any(|c| c == "cpu"))

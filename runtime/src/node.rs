@@ -252,7 +252,7 @@ impl Inner {
     }
 
     /// Sends an event to the agent. It is dropped if the agent is shutting down and has closed its receiver.
-    pub fn tell(&self, event: Event) {
+    pub fn emit(&self, event: Event) {
         let _ = self.events.send(event);
     }
 

@@ -82,8 +82,8 @@ fn run(invocation: &Invocation) -> Result<(), OciError> {
 
 fn create(root: &Path, id: &str, bundle: &Path, files: &RuntimeFiles) -> Result<(), OciError> {
     let config = bundle.join("config.json");
-    in_libcontainers_order(&config)?;
-    give_output_to(files::read_json::<Value>(&config)?.as_ref().map(|config| &config["process"]))?;
+    swap_masked_conditions(&config)?;
+    chown_output_pipes(files::read_json::<Value>(&config)?.as_ref().map(|config| &config["process"]))?;
     builder(root, id, files)?
         .with_executor(OurExecutor::for_init())
         .as_init(bundle)
@@ -95,7 +95,7 @@ fn create(root: &Path, id: &str, bundle: &Path, files: &RuntimeFiles) -> Result<
 
 /// Makes the container's user the owner of the output pipes, so that programs can reopen /dev/stdout and
 /// /dev/stderr.
-fn give_output_to(process: Option<&Value>) -> Result<(), OciError> {
+fn chown_output_pipes(process: Option<&Value>) -> Result<(), OciError> {
     let uid =
         process.and_then(|process| process["user"]["uid"].as_u64()).and_then(|uid| u32::try_from(uid).ok());
     for output in [std::io::stdin().as_fd(), std::io::stdout().as_fd(), std::io::stderr().as_fd()] {
@@ -113,7 +113,7 @@ const REORDERED: &str = "dev.skein.seccomp-reordered";
 /// libcontainer 0.7 reads `valueTwo` of a masked comparison as the mask and `value` as the datum, the reverse
 /// of the OCI specification, runc and crun. This swaps them once per configuration, even if `create` is
 /// repeated.
-fn in_libcontainers_order(config: &Path) -> Result<(), OciError> {
+fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
     let Some(mut document) = files::read_json::<Value>(config)? else { return Ok(()) };
     if document["annotations"][REORDERED] == "true" {
         return Ok(());
@@ -139,7 +139,7 @@ fn exec(root: &Path, id: &str, process: &Path, files: &RuntimeFiles) -> Result<(
     let container = load(root, id)?;
     let spec = Spec::load(container.bundle().join("config.json"))
         .map_err(libcontainer::error::LibcontainerError::from)?;
-    give_output_to(files::read_json::<Value>(process)?.as_ref())?;
+    chown_output_pipes(files::read_json::<Value>(process)?.as_ref())?;
     let seccomp = spec.linux().as_ref().and_then(|linux| linux.seccomp().clone());
     builder(root, id, files)?
         .with_executor(OurExecutor::for_exec(seccomp))
@@ -198,7 +198,7 @@ fn load(root: &Path, id: &str) -> Result<Container, OciError> {
 }
 
 /// Part of the prefix that libcontainer adds to the executor's error messages.
-const OF_EXECUTOR: &str = "error in executing process : ";
+const EXECUTOR_PREFIX: &str = "error in executing process : ";
 
 /// Formats an error chain without the duplicates from transparent wrappers. A message from the executor is
 /// shown on its own.
@@ -212,7 +212,7 @@ fn chain(error: &dyn Error) -> String {
         }
         source = cause.source();
     }
-    message.split_once(OF_EXECUTOR).map_or(message.as_str(), |(_, own)| own).to_owned()
+    message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, own)| own).to_owned()
 }
 
 fn exit_code(message: &str) -> u8 {
@@ -242,21 +242,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_is_not_there_is_told_in_our_words_alone() {
+    fn a_missing_command_reports_only_the_executors_message() {
         let ours = format!("\"nosuch\" {}", executor::NOT_FOUND_TEXT);
-        let wrapped = format!("exec process failed with error {OF_EXECUTOR}{ours}");
+        let wrapped = format!("exec process failed with error {EXECUTOR_PREFIX}{ours}");
         assert_eq!(chain(&std::io::Error::other(wrapped)), ours);
         assert_eq!(chain(&OciError::Threads), OciError::Threads.to_string());
     }
 
     #[test]
-    fn masked_conditions_are_turned_round_once() {
+    fn masked_conditions_are_swapped_once() {
         let path = std::env::temp_dir().join(format!("skein-seccomp-{}.json", std::process::id()));
         let rule = json!({"args": [{"op": "SCMP_CMP_MASKED_EQ", "value": 0xffff, "valueTwo": 40}]});
         let document = json!({"linux": {"seccomp": {"syscalls": [rule]}}});
         std::fs::write(&path, document.to_string()).unwrap();
         for _ in 0..2 {
-            in_libcontainers_order(&path).unwrap();
+            swap_masked_conditions(&path).unwrap();
             let read: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
             let condition = &read["linux"]["seccomp"]["syscalls"][0]["args"][0];
             assert_eq!(

@@ -50,7 +50,7 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         }
     }
     let connected = connect(inner, &pod, uid).is_ok();
-    set_apart(inner, &pod, uid).await;
+    move_shim_to_own_cgroup(inner, &pod, uid).await;
     if paths.released().exists() {
         // The release is idempotent, so repeat it whether or not it was interrupted.
         if let Err(error) = release::release(inner, &pod, uid).await {
@@ -60,9 +60,9 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     }
     if connected && let Ok(reports) = report(&pod).await {
         apply(&pod, reports);
-        return end_rest(inner, &pod, uid).await;
+        return kill_remaining(inner, &pod, uid).await;
     }
-    lost(inner, &pod, uid).await;
+    handle_lost_shim(inner, &pod, uid).await;
 }
 
 /// Cleans up a pod without a record, whose creation or removal was interrupted.
@@ -111,13 +111,13 @@ fn apply(pod: &Pod, reports: Vec<ContainerReport>) {
 /// Connects the pod to the shim that listens in its run directory.
 pub(super) fn connect(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> io::Result<()> {
     let (weak, uid) = (Arc::downgrade(inner), uid.clone());
-    let shim = Shim::connect(&pod.paths.run, move |news| hear(&weak, &uid, news))?;
+    let shim = Shim::connect(&pod.paths.run, move |news| handle_shim_event(&weak, &uid, news))?;
     pod.set_shim(Some(Arc::new(shim)));
     Ok(())
 }
 
 /// Moves the pod's shim into its own cgroup. Shims started by older agents do not have one.
-pub(super) async fn set_apart(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
+pub(super) async fn move_shim_to_own_cgroup(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let Some(pid) = pod.shim().map(|shim| shim.pid) else { return };
     let (inner, uid_too) = (Arc::clone(inner), uid.clone());
     if let Err(error) = blocking(move || inner.cgroups.take_shim(&uid_too, pid)).await {
@@ -125,15 +125,15 @@ pub(super) async fn set_apart(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     }
 }
 
-fn hear(inner: &Weak<Inner>, uid: &PodUid, news: News) {
+fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, news: News) {
     let Some(inner) = inner.upgrade() else { return };
     let Some(pod) = inner.find(uid) else { return };
     match news {
         News::Exited { name, attempt, exit } => {
             if pod.exited(&name, attempt, &exit) {
-                inner.tell(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
+                inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
             }
-            end_rest_later(inner, pod, uid.clone());
+            spawn_kill_remaining(inner, pod, uid.clone());
         }
         News::Disconnected | News::Died => recover(inner, pod, uid.clone()),
     }
@@ -141,7 +141,7 @@ fn hear(inner: &Weak<Inner>, uid: &PodUid, news: News) {
 
 /// Kills a container's remaining processes. This is needed if it has no PID namespace of its own, whose exit
 /// would kill them.
-async fn end_rest(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
+async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let spec = pod.spec();
     let containers = pod.state().containers.into_iter().filter(|_| spec.shared_pid || spec.host_pid);
     for ended in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
@@ -156,10 +156,10 @@ async fn end_rest(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     clippy::disallowed_methods,
     reason = "the task finishes by itself; the shim's reader task cannot do this work"
 )]
-fn end_rest_later(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
+fn spawn_kill_remaining(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
     tokio::spawn(async move {
         let _changing = pod.changing.lock().await;
-        end_rest(&inner, &pod, &uid).await;
+        kill_remaining(&inner, &pod, &uid).await;
     });
 }
 
@@ -177,25 +177,25 @@ fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
         if connect(&inner, &pod, &uid).is_ok()
             && let Ok(reports) = report(&pod).await
         {
-            tell_ends(&inner, &pod, &uid, reports);
+            report_missed_exits(&inner, &pod, &uid, reports);
             return;
         }
-        lost(&inner, &pod, &uid).await;
+        handle_lost_shim(&inner, &pod, &uid).await;
     });
 }
 
 /// Reports the exits that happened while the connection was down.
-fn tell_ends(inner: &Inner, pod: &Pod, uid: &PodUid, reports: Vec<ContainerReport>) {
+fn report_missed_exits(inner: &Inner, pod: &Pod, uid: &PodUid, reports: Vec<ContainerReport>) {
     for ContainerReport { name, attempt, exit, .. } in reports {
         if let Some(exit) = exit.filter(|exit| pod.exited(&name, attempt, exit)) {
-            inner.tell(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
+            inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }
     }
 }
 
 /// Kills the containers of a pod that lost its shim, and reports it. Without the shim, nothing collects their
 /// output and exit codes.
-async fn lost(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
+async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
     if let Some(shim) = pod.shim() {
         // The shim may be running but unresponsive.
         shim.kill().await;
@@ -212,12 +212,12 @@ async fn lost(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
     // Remove the OCI runtime's state for the dead containers.
     let _ = files::remove_tree(&pod.paths.oci_root());
     let _ = files::private_dir(&pod.paths.oci_root());
-    settle_ends(inner, pod, uid);
-    inner.tell(Event::ShimLost { uid: uid.clone() });
+    record_missing_exits(inner, pod, uid);
+    inner.emit(Event::ShimLost { uid: uid.clone() });
 }
 
 /// Once all of the pod's processes are dead, marks every container without a recorded exit as lost.
-pub(super) fn settle_ends(inner: &Inner, pod: &Pod, uid: &PodUid) {
+pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
     for ContainerState { name, attempt, status, .. } in pod.state().containers {
         let started_at = match status {
             ContainerStatus::Exited(_) => continue,
@@ -232,7 +232,7 @@ pub(super) fn settle_ends(inner: &Inner, pod: &Pod, uid: &PodUid) {
             tracing::warn!(%uid, container = %name, %error, "cannot record the container's exit");
         }
         if pod.exited(&name, attempt, &exit) {
-            inner.tell(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
+            inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }
     }
 }

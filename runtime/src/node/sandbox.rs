@@ -54,7 +54,7 @@ impl Runtime {
             blocking(move || make(&inner_too, &spec_too)).await?;
             pod.set_released(false);
             adopt::connect(inner, &pod, &spec.uid).map_err(at(&spec.uid, "connect to its shim"))?;
-            adopt::set_apart(inner, &pod, &spec.uid).await;
+            adopt::move_shim_to_own_cgroup(inner, &pod, &spec.uid).await;
         }
         let network = inner.paths.namespace("net", &spec.uid);
         Ok(Sandbox { network_namespace: (!spec.host_network).then_some(network) })

@@ -26,7 +26,7 @@ use crate::ids::ContainerName;
 use crate::paths::SHARED_PID;
 
 /// After being idle for this long, the shim returns reclaimable memory to the kernel.
-const REST: Duration = Duration::from_millis(100);
+const IDLE_TIME: Duration = Duration::from_millis(100);
 
 pub(super) struct Server {
     dir: PathBuf,
@@ -68,14 +68,14 @@ enum Ready {
 }
 
 /// A response, with an optional file descriptor.
-struct Told {
+struct Response {
     answer: Answer,
     fd: Option<OwnedFd>,
 }
 
-impl From<Answer> for Told {
-    fn from(answer: Answer) -> Told {
-        Told { answer, fd: None }
+impl From<Answer> for Response {
+    fn from(answer: Answer) -> Response {
+        Response { answer, fd: None }
     }
 }
 
@@ -172,7 +172,7 @@ impl Server {
 
     fn timeout(&self) -> PollTimeout {
         let Some(next) = self.operations.values().map(|operation| operation.deadline).min() else {
-            return PollTimeout::try_from(REST).unwrap_or(PollTimeout::MAX);
+            return PollTimeout::try_from(IDLE_TIME).unwrap_or(PollTimeout::MAX);
         };
         let left = next.saturating_duration_since(clock::monotonic());
         // A call that was killed on timeout is reaped soon. Do not busy-wait until then.
@@ -212,7 +212,12 @@ impl Server {
         }
     }
 
-    fn call(&mut self, asker: (u64, u64), call: Call, fds: Vec<OwnedFd>) -> Result<Option<Told>, Refusal> {
+    fn call(
+        &mut self,
+        asker: (u64, u64),
+        call: Call,
+        fds: Vec<OwnedFd>,
+    ) -> Result<Option<Response>, Refusal> {
         match call {
             Call::Create(create) => self.create(asker, create),
             Call::Start { name, limit_ms } => {
@@ -240,7 +245,7 @@ impl Server {
                 }
                 let pipes = fds.try_into().map_err(|_| Refusal::Io("attach needs two descriptors".into()))?;
                 let fd = container.attach(pipes, stdin).map_err(|error| Refusal::Io(error.to_string()))?;
-                Ok(Some(Told { answer: Answer::Done, fd }))
+                Ok(Some(Response { answer: Answer::Done, fd }))
             }
             Call::CloseInput { name } => {
                 self.container(&name)?.close_input();
@@ -282,7 +287,7 @@ impl Server {
         self.containers.get_mut(name).ok_or(Refusal::UnknownContainer)
     }
 
-    fn create(&mut self, asker: (u64, u64), create: Create) -> Result<Option<Told>, Refusal> {
+    fn create(&mut self, asker: (u64, u64), create: Create) -> Result<Option<Response>, Refusal> {
         if self.containers.contains_key(&create.name) {
             return Err(Refusal::Exists);
         }
@@ -300,7 +305,7 @@ impl Server {
         spawned
     }
 
-    fn spawn(&mut self, asker: (u64, u64), plan: Plan) -> Result<Option<Told>, Refusal> {
+    fn spawn(&mut self, asker: (u64, u64), plan: Plan) -> Result<Option<Response>, Refusal> {
         let spawned = operation::spawn(&self.dir, self.program.as_deref(), plan, asker);
         let (pid, operation) = spawned.map_err(|error| Refusal::Io(error.to_string()))?;
         self.operations.insert(pid, operation);
@@ -343,7 +348,7 @@ impl Server {
                     set.map_err(|error| Refusal::Io(error.to_string()))?;
                     Ok(answer.into())
                 }
-                (_, fd) => Ok(Told { answer, fd }),
+                (_, fd) => Ok(Response { answer, fd }),
             }
         });
         if let (Err(_), Kind::Delete { name }) = (&answer, &operation.kind) {
@@ -353,7 +358,7 @@ impl Server {
         // Respond before sending the exit event, because the process may already have exited.
         self.reply(operation.asker, answer);
         if let Some(pid) = pid {
-            self.catch_up(pid);
+            self.handle_early_exit(pid);
         }
     }
 
@@ -385,7 +390,7 @@ impl Server {
     }
 
     /// Handles a process that exited before its PID was known.
-    fn catch_up(&mut self, pid: Pid) {
+    fn handle_early_exit(&mut self, pid: Pid) {
         if let Some(at) = self.early.iter().position(|(known, _)| *known == pid) {
             let (_, end) = self.early.remove(at);
             self.process_ended(pid, end);
@@ -394,7 +399,7 @@ impl Server {
 
     fn process_ended(&mut self, pid: Pid, end: End) {
         if let Some(Session { connection, session }) = self.sessions.remove(&pid) {
-            self.tell(connection, &Message::SessionExited { session, code: end.code });
+            self.send_message(connection, &Message::SessionExited { session, code: end.code });
             return;
         }
         // The containers die with the pause process, and the next container needs a new one.
@@ -411,25 +416,25 @@ impl Server {
         let message = Message::Exited { name, attempt, exit };
         let connections: Vec<u64> = self.connections.keys().copied().collect();
         for connection in connections {
-            self.tell(connection, &message);
+            self.send_message(connection, &message);
         }
     }
 
-    fn reply(&mut self, asker: (u64, u64), told: Result<Told, Refusal>) {
-        let (answer, fd) = match told {
-            Ok(Told { answer, fd }) => (Ok(answer), fd),
+    fn reply(&mut self, asker: (u64, u64), response: Result<Response, Refusal>) {
+        let (answer, fd) = match response {
+            Ok(Response { answer, fd }) => (Ok(answer), fd),
             Err(refusal) => (Err(refusal), None),
         };
         let fds: Vec<BorrowedFd> = fd.iter().map(AsFd::as_fd).collect();
-        self.tell_with(asker.0, &Message::Reply { id: asker.1, answer }, &fds);
+        self.send_message_with(asker.0, &Message::Reply { id: asker.1, answer }, &fds);
     }
 
     /// Sends a message. An agent that does not read is disconnected, and resynchronizes with `Status`.
-    fn tell(&mut self, connection: u64, message: &Message) {
-        self.tell_with(connection, message, &[]);
+    fn send_message(&mut self, connection: u64, message: &Message) {
+        self.send_message_with(connection, message, &[]);
     }
 
-    fn tell_with(&mut self, connection: u64, message: &Message, fds: &[BorrowedFd]) {
+    fn send_message_with(&mut self, connection: u64, message: &Message, fds: &[BorrowedFd]) {
         let Some(socket) = self.connections.get(&connection) else { return };
         if protocol::send(socket, message, fds).is_err() {
             self.hang_up(connection);
@@ -437,7 +442,7 @@ impl Server {
     }
 }
 
-fn send_signal(pid: Pid, signal: i32) -> Result<Option<Told>, Refusal> {
+fn send_signal(pid: Pid, signal: i32) -> Result<Option<Response>, Refusal> {
     match crate::sys::send_signal(pid, signal) {
         Ok(()) => Ok(Some(Answer::Done.into())),
         Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => Err(Refusal::NotRunning),

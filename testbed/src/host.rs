@@ -269,7 +269,7 @@ impl Host {
         let end = clock::now() + DEATH_LIMIT;
         while running.init.try_wait().map_err(|source| self.io("waiting for its init", source))?.is_none() {
             if clock::now() > end {
-                return Err(HostError::Late { host: name.clone(), what: "die", limit: DEATH_LIMIT });
+                return Err(HostError::Late { host: name.clone(), what: "shut down", limit: DEATH_LIMIT });
             }
             cgroups::thaw(run, name);
             std::thread::sleep(Duration::from_millis(1));

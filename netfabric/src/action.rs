@@ -1,6 +1,5 @@
-//! The planner's output: an ordered list of changes to the kernel, and what a pass reports.
-//!
-//! Decides nothing. An action is complete in itself: the executor looks nothing up in the desired state.
+//! The planner's output, an ordered list of kernel changes, and the report of a reconciliation pass. Each
+//! action is self-contained, so applying it does not need the desired state.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -77,19 +76,25 @@ impl Action {
             Self::RepairLink { link, mtu: Some(mtu), .. } => format!("the MTU of {link} is not {mtu}"),
             Self::RepairLink { link, mac: Some(mac), .. } => format!("the MAC of {link} is not {mac}"),
             Self::RepairLink { link, .. } => format!("interface {link} is down"),
-            Self::DeleteLink { link } => format!("interface {link} is left over, or not as it was made"),
+            Self::DeleteLink { link } => format!("interface {link} is stale or misconfigured"),
             Self::AddAddress { link, address } => format!("address {address} is missing on {link}"),
-            Self::DeleteAddress { link, address } => format!("address {address} on {link} is left over"),
-            Self::PutRoute { to, replace: true, .. } => format!("the route to {to} leads elsewhere"),
+            Self::DeleteAddress { link, address } => format!("address {address} on {link} is stale"),
+            Self::PutRoute { to, replace: true, .. } => format!("the route to {to} has the wrong target"),
             Self::PutRoute { to, .. } => format!("the route to {to} is missing"),
-            Self::DeleteRoute { to, .. } => format!("the route to {to} is left over"),
+            Self::DeleteRoute { to, .. } => format!("the route to {to} is stale"),
             Self::PutNeighbour { link, address, mac } => {
                 format!("neighbour {address} on {link} is not {mac}")
             }
-            Self::DeleteNeighbour { link, address } => format!("neighbour {address} on {link} is left over"),
-            Self::PutForwarding { link, mac, to } => format!("{link} does not send {mac} to {to}"),
-            Self::DeleteForwarding { link, mac, to } => format!("{link} sends {mac} to {to}, and should not"),
-            Self::AttachPod { address, .. } => format!("its eth0 lacks {address}, its gateway or its routes"),
+            Self::DeleteNeighbour { link, address } => format!("neighbour {address} on {link} is stale"),
+            Self::PutForwarding { link, mac, to } => {
+                format!("the forwarding entry for {mac} to {to} is missing on {link}")
+            }
+            Self::DeleteForwarding { link, mac, to } => {
+                format!("the forwarding entry for {mac} to {to} on {link} is stale")
+            }
+            Self::AttachPod { address, .. } => {
+                format!("the pod's eth0 is missing {address}, its gateway or its routes")
+            }
             Self::Table(transaction) => return transaction.differences(),
             // Connections come and go by themselves.
             Self::Forget { .. } | Self::ForgetBypassing { .. } => return Vec::new(),
@@ -115,18 +120,20 @@ pub struct Transaction {
 impl Transaction {
     fn differences(&self) -> Vec<String> {
         if self.fresh {
-            return vec!["it is missing, or of another version".into()];
+            return vec!["the table is missing or has a different version".into()];
         }
         let entry = |element: &Element, what: &str| {
             let value = element.value().map(|value| format!(" : {value}")).unwrap_or_default();
             format!("{}{value} is {what} in {}", element.key(), element.set())
         };
-        let chains =
-            self.put_chains.iter().map(|chain| format!("chain {} is missing or has other rules", chain.name));
+        let chains = self
+            .put_chains
+            .iter()
+            .map(|chain| format!("chain {} is missing or has different rules", chain.name));
         chains
-            .chain(self.delete_chains.iter().map(|name| format!("chain {name} is left over")))
+            .chain(self.delete_chains.iter().map(|name| format!("chain {name} is stale")))
             .chain(self.add.iter().map(|element| entry(element, "missing")))
-            .chain(self.remove.iter().map(|element| entry(element, "left over")))
+            .chain(self.remove.iter().map(|element| entry(element, "stale")))
             .collect()
     }
 

@@ -1,6 +1,5 @@
-//! Announcing addresses to the machines of a subnet, and asking whether one of them has an address (RFC 5227).
-//!
-//! Decides nothing: not when, and not what follows. Blocks; works in the caller's network namespace.
+//! ARP announcements and address conflict probes (RFC 5227). Calls block and use the caller's network
+//! namespace.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,7 +38,7 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
         Ok(())
     };
     if let Err(error) = announced() {
-        tracing::warn!(%error, ?addresses, "addresses cannot be announced");
+        tracing::warn!(%error, ?addresses, "cannot announce addresses with ARP");
     }
 }
 

@@ -1,6 +1,5 @@
-//! What the node's network should be, as plain data: the input of the planner.
-//!
-//! Decides nothing; the agent maps the cluster's objects to it. Must not know Kubernetes, and must not know the kernel.
+//! The desired state of the node's network, which is the planner's input. The agent builds it from the
+//! cluster's objects.
 
 use std::collections::BTreeSet;
 use std::fmt;

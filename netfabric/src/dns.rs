@@ -1,7 +1,7 @@
-//! Names of the cluster, answered on every node from its own state.
+//! Cluster DNS, served by every node from its local state.
 //!
-//! `records` decides what a name means (pure), `forward` asks other servers for everything outside of the cluster, and
-//! `server` speaks the protocol. Must not know where the records come from.
+//! `records` resolves cluster names, `forward` sends all other queries upstream, and `server` implements the
+//! protocol.
 
 mod forward;
 pub(crate) mod records;

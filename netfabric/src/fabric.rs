@@ -1,7 +1,8 @@
-//! The driver: a thread of its own inside the node's network namespace, and the handle by which the agent speaks to it.
+//! The driver: a dedicated thread in the node's network namespace, and the agent's handle to it.
 //!
-//! Decides when to look at the kernel afresh: at start, on request, after an error, and when somebody else changed
-//! what is ours; of the last two it tells the agent, who asks for the pass. Must not decide what the network should be (`plan`) nor keep anything that a restart would lose.
+//! The thread caches the kernel's state, and rereads it at startup, on request, after an error, and after
+//! another program changes skein's configuration. In the last two cases it notifies the agent, which then
+//! requests a pass. It keeps no state that has to survive a restart.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,50 +28,50 @@ use crate::kernel::socket::Requester;
 use crate::observed::Observed;
 use pause::Pause;
 
-/// The longest pause between two looks at what others do to what is ours.
-const OURS: Duration = Duration::from_secs(1);
-/// The same for what can wait: others' rules, and what could not be done.
-const LATER: Duration = Duration::from_secs(30);
+/// The maximum backoff between passes when another program keeps changing skein's configuration.
+const MAX_DRIFT_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum backoff for less urgent triggers: other programs' rules, and failed actions.
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Of what others do at once the notifications come within this time.
+/// The notifications of one external change arrive within this time.
 const BURST: Duration = Duration::from_millis(10);
 
-/// What the fabric needs to know before it has a desired state.
+/// The fabric's static configuration.
 #[derive(Clone, Debug, Default)]
 pub struct FabricConfig {
-    /// The network namespace to serve, as a file; none: the one the caller is in.
+    /// The path of the network namespace to manage, or `None` for the caller's.
     pub netns: Option<PathBuf>,
 }
 
-/// Why the fabric does not start.
+/// Why the fabric failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The kernel or machine lacks something.
+    /// The kernel or host lacks a required feature.
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    /// The namespace to serve cannot be entered.
+    /// The network namespace cannot be entered.
     #[error("cannot enter the network namespace {0:?}: {1}")]
     Namespace(PathBuf, #[source] std::io::Error),
     /// Netlink sockets cannot be opened.
     #[error("cannot open netlink sockets: {0}; the agent needs root")]
     Netlink(#[source] std::io::Error),
-    /// The thread is gone before it answered.
-    #[error("the fabric's thread ended early")]
+    /// The thread exited before it responded.
+    #[error("the network thread exited unexpectedly")]
     Ended,
 }
 
-/// Why everything of ours could not be removed.
+/// Why a reset failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ResetError {
-    /// The fabric could not be opened for it.
+    /// The fabric could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Some things are still there.
-    #[error("not everything could be removed: {}", .0.join("; "))]
+    /// Some objects could not be removed.
+    #[error("cannot remove all network configuration: {}", .0.join("; "))]
     Remains(Vec<String>),
 }
 
-/// The node's network. Dropping it leaves everything in the kernel as it is.
+/// The handle to the node's network. Dropping it leaves the kernel's configuration in place.
 #[derive(Debug)]
 pub struct Fabric {
     commands: UnboundedSender<Command>,
@@ -84,7 +85,7 @@ enum Command {
 }
 
 impl Fabric {
-    /// Looks whether the machine can do it, and starts. Changes nothing yet.
+    /// Checks the kernel's features and starts the thread, without changing anything yet.
     pub async fn open(config: FabricConfig) -> Result<Self, OpenError> {
         let (commands, inbox) = unbounded_channel();
         let (ready, opened) = oneshot::channel();
@@ -94,17 +95,18 @@ impl Fabric {
         Ok(Self { commands, disturbed })
     }
 
-    /// Returns when a pass is due although nothing else is desired: others changed the kernel, or something could not be done.
+    /// Waits until a pass is needed although the desired state is unchanged: another program changed the
+    /// kernel, or an action failed.
     pub async fn disturbed(&self) {
         self.disturbed.notified().await;
     }
 
-    /// Brings the kernel to `desired`, from what is known of it.
+    /// Reconciles the kernel with `desired`, using the cached kernel state.
     pub async fn reconcile(&mut self, desired: Arc<Desired>) -> Report {
         self.pass(desired, false).await
     }
 
-    /// The same, after looking at everything afresh.
+    /// Rereads the kernel's state, then reconciles it with `desired`.
     pub async fn reconcile_full(&mut self, desired: Arc<Desired>) -> Report {
         self.pass(desired, true).await
     }
@@ -115,14 +117,14 @@ impl Fabric {
         answer.await.unwrap_or_else(|_| pass::thread_ended())
     }
 
-    /// Looks at everything afresh and names each difference from `desired`. Changes nothing.
+    /// Rereads the kernel's state and reports each difference from `desired`, without changing anything.
     pub async fn check(&mut self, desired: Arc<Desired>) -> Vec<String> {
         let (reply, answer) = oneshot::channel();
         let _ = self.commands.send(Command::Check { desired, reply });
         answer.await.unwrap_or_else(|_| vec![OpenError::Ended.to_string()])
     }
 
-    /// Removes every trace of ours from the kernel (for `skein node reset`).
+    /// Removes all of skein's network configuration from the kernel (for `skein node reset`).
     pub async fn reset(config: FabricConfig) -> Result<(), ResetError> {
         let fabric = Self::open(config).await?;
         let (reply, answer) = oneshot::channel();
@@ -152,26 +154,26 @@ fn start(
     });
 }
 
-/// What the thread works with.
+/// The state of the fabric's thread.
 struct Worker {
     route: Routing,
     netfilter: Requester,
     monitor: Monitor,
     nft: Session,
     indexes: Indexes,
-    /// The kernel as we know it.
+    /// The cached kernel state.
     observed: Option<Observed>,
-    /// That may be wrong: everything is to be looked at.
+    /// The cache may be outdated, so the kernel must be reread.
     stale: bool,
     finds_sockets: bool,
     conditions: Vec<crate::action::Condition>,
-    /// What others changed of ours since the last pass.
+    /// External changes to skein's configuration since the last pass.
     disturbances: Vec<String>,
     ours: Pause,
     later: Pause,
 }
 
-#[expect(clippy::disallowed_methods, reason = "driver: when what others do is looked at")]
+#[expect(clippy::disallowed_methods, reason = "driver: schedules checks for external changes")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -188,7 +190,7 @@ impl Worker {
         let finds_sockets = probe::probe(pass::probe_script(true)).is_ok();
         if !finds_sockets {
             probe::probe(pass::probe_script(false))?;
-            tracing::warn!("the kernel lacks nft_socket: while this agent is away, lookups may fail");
+            tracing::warn!("the kernel lacks nft_socket: DNS lookups may fail while this agent is down");
         }
         let route = Routing::open().map_err(OpenError::Netlink)?;
         Ok(Self {
@@ -202,16 +204,16 @@ impl Worker {
             finds_sockets,
             conditions: Vec::new(),
             disturbances: Vec::new(),
-            ours: Pause::new(OURS),
-            later: Pause::new(LATER),
+            ours: Pause::new(MAX_DRIFT_BACKOFF),
+            later: Pause::new(MAX_RETRY_BACKOFF),
         })
     }
 
     fn run(&mut self, mut inbox: UnboundedReceiver<Command>, disturbed: &Notify) {
-        // A pass that was asked for and has not come yet is not asked for again.
-        let mut told = false;
+        // Request a pass only once, until it happens.
+        let mut pass_requested = false;
         loop {
-            let due = self.due().filter(|_| !told);
+            let due = self.due().filter(|_| !pass_requested);
             let rest = async {
                 match due {
                     Some(due) => tokio::time::sleep_until(due).await,
@@ -233,21 +235,21 @@ impl Worker {
                 Some(None) => return,
                 Some(Some(Command::Reconcile { desired, full, reply })) => {
                     let report = self.reconcile(&desired, full);
-                    told = false;
+                    pass_requested = false;
                     let _ = reply.send(report);
                 }
                 Some(Some(Command::Reset { reply })) => drop(reply.send(self.reset())),
                 Some(Some(Command::Check { desired, reply })) => drop(reply.send(self.check(&desired))),
                 None => self.listen(),
             }
-            if !told && self.due().is_some_and(|due| due <= now()) {
-                told = true;
+            if !pass_requested && self.due().is_some_and(|due| due <= now()) {
+                pass_requested = true;
                 disturbed.notify_one();
             }
         }
     }
 
-    /// When a pass is due for what was heard or could not be done.
+    /// When the next pass is due because of external changes or failed actions.
     fn due(&self) -> Option<Instant> {
         let now = now();
         self.ours.due(now).into_iter().chain(self.later.due(now)).min()

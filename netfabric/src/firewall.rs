@@ -1,7 +1,8 @@
-//! Other programs' chains that drop our traffic: a drop anywhere beats an accept of ours.
+//! Finds other programs' nftables chains that drop cluster traffic, and suggests a command that allows it. A
+//! drop in any chain overrides skein's accept.
 //!
-//! Decides, from nft's listing of all rules, which chains those are and which line helps. Must not change them; and
-//! must not cry wolf where a rule for our interfaces, or with our name in its comment, lets us through.
+//! Those chains are never modified. A chain is not reported if it allows the traffic with a rule for skein's
+//! interfaces or with skein's name in the comment.
 
 use std::collections::BTreeSet;
 
@@ -42,14 +43,14 @@ pub fn in_the_way(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Op
     if blocking.iter().any(is_ufws) {
         let links = "for on in skp+ skx+; do ufw allow in on $on; ufw route allow in on $on; ufw route allow out on $on; done";
         return Some(format!(
-            "ufw drops the cluster's traffic; let it through, NodePorts too, with: {links}{}",
+            "ufw drops the cluster's traffic; allow it, including NodePorts, with: {links}{}",
             each("; ufw allow")
         ));
     }
     if blocking.iter().any(|chain| chain.table == "firewalld") {
         return Some(format!(
-            "firewalld drops the cluster's traffic; let it through, NodePorts too, with: firewall-cmd --permanent --zone trusted --add-interface skp+ \
-             --add-interface skx+; firewall-cmd --permanent{}; firewall-cmd --reload",
+            "firewalld drops the cluster's traffic; allow it, including NodePorts, with: firewall-cmd --permanent --zone \
+             trusted --add-interface skp+ --add-interface skx+; firewall-cmd --permanent{}; firewall-cmd --reload",
             each(" --add-port")
         ));
     }
@@ -57,7 +58,7 @@ pub fn in_the_way(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Op
     let rules: Vec<_> = blocking.iter().flat_map(|chain| opening(chain, &ports)).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "{} drop{} the cluster's traffic; let it through, now and wherever the rules are loaded at boot, with: nft '{}'",
+            "{} drop{} the cluster's traffic; allow it, both now and in the rules loaded at boot, with: nft '{}'",
             names.join(" and "),
             if names.len() == 1 { "s" } else { "" },
             rules.join("; ")

@@ -1,7 +1,5 @@
-//! The thin side: everything here does IO and decides nothing.
-//!
-//! `observe` reads the kernel into `Observed`, `apply` carries out one action. All of it is blocking and runs on the
-//! fabric's own thread, inside the network namespace that the fabric serves. Must not choose what to change.
+//! Kernel I/O: `observe` reads the kernel's state into `Observed`, and `apply` performs one action. All calls
+//! block and run on the fabric's thread, in the network namespace that it manages.
 
 pub(crate) mod apply;
 pub(crate) mod conntrack;

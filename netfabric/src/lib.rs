@@ -1,10 +1,11 @@
-//! netfabric: the node's network, from desired state to kernel.
+//! Reconciles the node's network configuration in the kernel: observe, plan, apply.
 //!
-//! Observe → plan → apply. `desired` is the input, `observed` is what the kernel has, `plan` is a pure function from
-//! both to an ordered list of changes (`action`), `kernel` carries them out, and `fabric` is the driver that the agent
-//! holds. `table` is our one nftables table; `dns` answers names; `arp` tells neighbours of addresses.
-//! Foreign interfaces, routes and rules are never
-//! touched; a second pass is empty; dropping the fabric leaves traffic flowing. The crate knows no Kubernetes.
+//! `plan` is a pure function from the `desired` and `observed` states to an ordered list of changes
+//! (`action`), which `kernel` applies. `fabric` is the driver that the agent uses. `table` is skein's
+//! nftables table, `dns` is the DNS server, and `arp` announces addresses.
+//!
+//! Other programs' interfaces, routes and rules are never touched, a second pass changes nothing, and traffic
+//! keeps flowing when the fabric is dropped. The crate knows nothing about Kubernetes.
 
 pub(crate) mod action;
 pub mod arp;

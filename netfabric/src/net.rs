@@ -1,7 +1,5 @@
-//! The words of the network: MAC addresses, interface names, and the rules by which ours are derived.
-//!
-//! Decides what our kernel objects are called, so that every node computes the same without asking. Must not touch
-//! the kernel.
+//! MAC addresses and interface names, and how skein derives its own, so that every node computes the same
+//! values independently.
 
 use std::fmt;
 use std::net::Ipv4Addr;

@@ -1,7 +1,8 @@
-//! What the kernel has of ours (and the little of others' that matters), as plain data.
+//! The observed kernel state: skein's objects, and the few foreign ones that affect planning. Foreign objects
+//! never appear where a plan could delete them.
 //!
-//! Decides how each action changes it: `absorb` keeps the picture current between full observations, and is the fake
-//! kernel of the planner's tests. Must not contain anything foreign that a plan could remove.
+//! `absorb` applies an action to this state. That keeps it current between full observations, and serves as
+//! the fake kernel in the planner's tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

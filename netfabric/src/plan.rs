@@ -1,7 +1,5 @@
-//! Desired state and observed state to an ordered list of changes. Pure.
-//!
-//! Decides what changes and in which order. Must not do anything, and must not name an object that is not ours: all
-//! that it removes comes out of those parts of `Observed` that hold our own.
+//! The planner: a pure function from the desired and observed states to an ordered list of changes. It
+//! deletes only objects that `Observed` lists as skein's.
 
 mod links;
 mod pods;
@@ -12,10 +10,11 @@ use crate::action::{Action, Failure, Plan, Step, Subject};
 use crate::desired::Desired;
 use crate::observed::Observed;
 
-/// What has to be done to get from `observed` to `desired`. Empty when nothing has.
+/// Returns the changes that turn `observed` into `desired`, or an empty plan if they match.
 ///
-/// Interfaces that must go come first, then the rules (so that no pod is attached to a network without guards), then
-/// forgotten connections, devices and routes, pods, and last what the rules no longer refer to.
+/// The order is: delete obsolete interfaces, update the rules (so that no pod is attached to an unprotected
+/// network), delete conntrack entries, set up devices and routes, attach pods, and finally delete what the
+/// rules no longer refer to.
 pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     let mut draft = Draft::new(observed);
     let desired = &*links::without_clashes(desired, &mut draft);
@@ -38,7 +37,7 @@ pub fn plan(desired: &Desired, observed: &Observed) -> Plan {
     draft.plan
 }
 
-/// The plan so far, and the picture as it will be after it.
+/// The plan so far, and the kernel state that it will produce.
 struct Draft {
     plan: Plan,
     after: Observed,
@@ -46,7 +45,7 @@ struct Draft {
 
 impl Draft {
     fn new(observed: &Observed) -> Self {
-        // The rules are compared apart; a copy of thousands of elements for every pod would be waste.
+        // The table is compared separately, to avoid copying thousands of elements for every pod.
         let after = Observed {
             underlays: observed.underlays.clone(),
             sysctls: observed.sysctls.clone(),

@@ -1,4 +1,4 @@
-//! The only module with unsafe code. Decides nothing.
+//! The only module with unsafe code.
 #![allow(unsafe_code)]
 
 use std::io;

@@ -1,7 +1,5 @@
-//! Our nft table: the names of its sets and maps, their elements, and the text that changes them.
-//!
-//! Decides how elements and chains are written for nft. Must not run nft; what belongs into the table is the planner's.
-//! The layout is described in docs/formats/netfabric.md.
+//! skein's nftables table: the names of its sets and maps, and the nft syntax of its elements and chains. The
+//! layout is described in docs/formats/netfabric.md.
 
 pub(crate) mod layout;
 pub(crate) mod read;

@@ -1,7 +1,4 @@
-//! Questions about names that are not the cluster's: asked of other servers, with a small cache.
-//!
-//! Decides for how long an answer is kept and when the next server is asked. Must not be asked for names of the
-//! cluster.
+//! Forwards queries for names outside the cluster to upstream servers, with failover and a small cache.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -75,9 +72,11 @@ impl Forwarder {
                     self.state().keep(key, reply.clone(), now());
                     return Some(reply);
                 }
-                Ok(reply) => tracing::debug!(%upstream, name, code = %reply.code, "server did not answer"),
+                Ok(reply) => {
+                    tracing::debug!(%upstream, name, code = %reply.code, "upstream DNS server did not respond")
+                }
                 Err(error) => {
-                    tracing::debug!(%upstream, name, %error, "server not reachable");
+                    tracing::debug!(%upstream, name, %error, "upstream DNS server is unreachable");
                     self.state().upstreams.sort_by_key(|other| *other == upstream);
                 }
             }
@@ -117,7 +116,7 @@ impl State {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "driver: the age of answers of others")]
+#[expect(clippy::disallowed_methods, reason = "driver: expiry of cached upstream responses")]
 fn now() -> Instant {
     Instant::now()
 }

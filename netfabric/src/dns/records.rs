@@ -1,7 +1,5 @@
-//! What names of the cluster mean.
-//!
-//! Decides, from services and pods, the answer to a name and type: found, known without such records, unknown, or not
-//! ours. Pure. Must not ask anybody.
+//! Resolves cluster names from Services and pods, without I/O. The result is a set of records, no data, no
+//! such name, or not a cluster name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,6 +1,4 @@
-//! The DNS server: sockets, and the shape of each answer.
-//!
-//! Decides response codes and what goes into which section. Must not decide what a name means (`records`).
+//! The DNS server: sockets, response codes and response sections. `records` resolves the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,7 +36,7 @@ const TCP_BUFFER: usize = 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// A socket could not be had.
-    #[error("cannot answer DNS at {0}: {1}; another DNS server may be bound there (ss -lnup 'sport = :53')")]
+    #[error("cannot serve DNS at {0}: {1}; another DNS server may be bound there (ss -lnup 'sport = :53')")]
     Bind(SocketAddr, #[source] io::Error),
 }
 
@@ -279,7 +277,7 @@ impl RequestHandler for Handler {
         match out.send_response(response).await {
             Ok(info) => info,
             Err(error) => {
-                tracing::debug!(%error, "answer could not be sent");
+                tracing::debug!(%error, "cannot send the DNS response");
                 ResponseInfo::from(Header { metadata, counts: HeaderCounts::default() })
             }
         }

@@ -1,6 +1,5 @@
-//! One pass: observe (when needed), plan, apply.
-//!
-//! Decides that a failure stops only its own subject. Must not branch on what an action is.
+//! One reconciliation pass: observe if needed, plan and apply. A failure skips only the remaining actions for
+//! the same subject.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -46,7 +45,10 @@ impl Worker {
         let disturbances = std::mem::take(&mut self.disturbances);
         if report.changes > 0 && !disturbances.is_empty() {
             let changed = disturbances.join(", ");
-            tracing::warn!(changed, "another program changed this node's network; it has been set right");
+            tracing::warn!(
+                changed,
+                "another program changed this node's network configuration; it has been restored"
+            );
         }
         report
     }
@@ -157,7 +159,7 @@ fn failed(subject: Subject, reason: String) -> Report {
 
 /// What a caller learns when nobody is there to answer.
 pub(super) fn thread_ended() -> Report {
-    failed(Subject::Node, "the fabric's thread ended; restart the agent".to_owned())
+    failed(Subject::Node, "the network thread exited; restart the agent".to_owned())
 }
 
 /// A script that uses everything our rules ever use.

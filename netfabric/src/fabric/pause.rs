@@ -1,6 +1,5 @@
-//! When to look at the kernel afresh for something that happens again and again: at once, then after a pause that doubles for as long as it goes on.
-//!
-//! Decides the time only; it is an argument. Must not know what happened.
+//! Exponential backoff for rereading the kernel's state when the same trigger keeps recurring. The first
+//! reread is immediate.
 
 use std::time::Duration;
 

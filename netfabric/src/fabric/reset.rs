@@ -1,6 +1,5 @@
-//! Takes everything of ours out of the kernel.
-//!
-//! Decides nothing about what is ours: that is `observe`'s. Kernel settings stay, others may rely on them by now (docs/operations.md).
+//! Removes everything that `observe` attributes to skein from the kernel. Sysctls are left unchanged, because
+//! other programs may rely on them by now.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::Worker;
 use crate::action::{Action, Report};
 use crate::desired::{Desired, LocalNode, NodeName};
-use crate::kernel::observe::{Seen, observe};
+use crate::kernel::observe::{Observation, observe};
 use crate::net::Ipv4Net;
 use crate::table::NAME;
 
@@ -21,7 +20,7 @@ impl Worker {
         let mut report = Report::default();
         match observed {
             Err(error) => return vec![error.to_string()],
-            Ok(Seen { mut observed, indexes, .. }) => {
+            Ok(Observation { mut observed, indexes, .. }) => {
                 self.indexes = indexes;
                 let mut plan = crate::plan::plan(&nothing, &observed);
                 plan.refused.clear();

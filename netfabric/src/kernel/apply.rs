@@ -1,7 +1,5 @@
-//! Carries out one action of a plan.
-//!
-//! Decides nothing but how to say what went wrong and what to do about it. Asking for what is already so succeeds: a
-//! plan made from an old picture must not fail because of it.
+//! Performs one action of a plan, and adds a remedy to errors. Actions are idempotent, so a plan based on an
+//! outdated observation still succeeds.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -44,7 +42,7 @@ pub enum ApplyError {
 fn sysctl_advice(source: &io::Error) -> &'static str {
     match source.raw_os_error() {
         Some(libc::EROFS) => {
-            "; /proc/sys is read-only here: set it on the machine itself (sysctl -w net.ipv4.ip_forward=1)"
+            "; /proc/sys is read-only here: set it on the host (sysctl -w net.ipv4.ip_forward=1)"
         }
         Some(libc::EACCES | libc::EPERM) => "; the agent needs root",
         _ => "",
@@ -55,10 +53,10 @@ fn netlink_advice(source: &io::Error) -> &'static str {
     match source.raw_os_error() {
         Some(libc::EPERM) => "; the agent needs CAP_NET_ADMIN",
         Some(libc::EEXIST) => {
-            "; something that is not ours is in the way: see ip route, ip addr and ip link, and remove it"
+            "; it conflicts with configuration that skein does not manage: find that with ip route, ip addr and ip link, and remove it"
         }
         Some(libc::EOPNOTSUPP) => {
-            "; the kernel lacks it: load vxlan and veth (modprobe), or install the full module package"
+            "; the kernel does not support it: load vxlan and veth (modprobe), or install the full module package"
         }
         _ => "",
     }
@@ -80,7 +78,7 @@ impl Tools<'_> {
             Action::SetSysctl { path, value } => set_sysctl(path, value),
             Action::CreateOverlay { link, vni, local, mac, mtu } => {
                 let made = links::create_vxlan(self.route, link, *vni, *local, *mac, *mtu);
-                self.said(format!("make {link} (VXLAN {vni})"), made)?;
+                self.said(format!("create {link} (VXLAN {vni})"), made)?;
                 prepare(link);
                 Ok(())
             }
@@ -93,7 +91,7 @@ impl Tools<'_> {
                 self.said(format!("remove {link}"), done)
             }
             Action::AddAddress { link, address } => {
-                self.with(link, &format!("put {address} on"), |tools, index| {
+                self.with(link, &format!("add {address} to"), |tools, index| {
                     present_is_fine(addresses::add(tools.route, index, *address, label(link).as_deref()))?;
                     if !link.is_overlay() && !link.is_loopback() {
                         crate::arp::announce(&[*address].into());
@@ -102,7 +100,7 @@ impl Tools<'_> {
                 })
             }
             Action::DeleteAddress { link, address } => {
-                self.without(link, &format!("take {address} from"), |tools, index| {
+                self.without(link, &format!("remove {address} from"), |tools, index| {
                     addresses::delete(tools.route, index, *address, label(link).as_deref())
                 })
             }
@@ -162,7 +160,7 @@ impl Tools<'_> {
     fn apply_entry(&mut self, action: &Action) -> Result<(), ApplyError> {
         match action {
             Action::PutNeighbour { link, address, mac } => {
-                self.with(link, &format!("put neighbour {address} on"), |tools, index| {
+                self.with(link, &format!("add neighbour {address} to"), |tools, index| {
                     neighbours::put_neighbour(
                         tools.route,
                         NeighbourInfo { link: index, address: *address, mac: *mac },
@@ -170,24 +168,26 @@ impl Tools<'_> {
                 })
             }
             Action::DeleteNeighbour { link, address } => {
-                self.without(link, &format!("take neighbour {address} from"), |tools, index| {
+                self.without(link, &format!("remove neighbour {address} from"), |tools, index| {
                     neighbours::delete_neighbour(tools.route, index, *address)
                 })
             }
             Action::PutForwarding { link, mac, to } => {
-                self.with(link, &format!("send {mac} to {to} on"), |tools, index| {
+                self.with(link, &format!("add the forwarding entry for {mac} to {to} on"), |tools, index| {
                     neighbours::put_forwarding(
                         tools.route,
                         NeighbourInfo { link: index, address: *to, mac: *mac },
                     )
                 })
             }
-            Action::DeleteForwarding { link, mac, to } => {
-                self.without(link, &format!("no longer send {mac} to {to} on"), |tools, index| {
+            Action::DeleteForwarding { link, mac, to } => self.without(
+                link,
+                &format!("remove the forwarding entry for {mac} to {to} on"),
+                |tools, index| {
                     let entry = NeighbourInfo { link: index, address: *to, mac: *mac };
                     neighbours::delete_forwarding(tools.route, entry)
-                })
-            }
+                },
+            ),
             _ => Ok(()),
         }
     }

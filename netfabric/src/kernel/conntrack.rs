@@ -1,6 +1,4 @@
-//! Tracked connections by ctnetlink: listing them by their translation, deleting single ones.
-//!
-//! Decides nothing; the caller says which.
+//! Lists conntrack entries by their NAT status, and deletes single entries, through ctnetlink.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};

@@ -1,7 +1,5 @@
-//! Hears when others change what is ours.
-//!
-//! Decides only whether notifications contradict the picture that we have; those of our own changes never do. Must not be
-//! relied on alone: notifications get lost; a full pass now and then finds what was missed.
+//! Detects changes that other programs make to skein's network configuration, by comparing netlink
+//! notifications with the cached state. Notifications can be lost, so periodic full passes are still needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;

@@ -1,7 +1,7 @@
-//! The long-lived `nft -i` process: a change takes 0.3 ms through it, 18 ms through a new process.
+//! Runs scripts in a long-lived `nft -i` process, where a change takes 0.3 ms instead of 18 ms.
 //!
-//! Runs scripts and tells whether they took effect. Decides nothing. nft prints no word after success, so every script
-//! is followed by a line that is always wrong, and what comes before the complaint about that line is the answer.
+//! nft prints nothing on success, so each script is followed by a deliberately invalid line. Any output
+//! before the error for that line is the script's result.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -22,10 +22,10 @@ pub enum NftError {
     #[error("cannot run nft: {0}; install it (apt-get install nftables)")]
     Start(#[source] io::Error),
     /// nft or the kernel refused; nothing was changed.
-    #[error("nft refused: {0}")]
+    #[error("nft failed: {0}")]
     Refused(String),
     /// The process went away or hung; the transaction may or may not have taken effect.
-    #[error("nft stopped answering: {0}")]
+    #[error("nft stopped responding: {0}")]
     Lost(String),
 }
 
@@ -95,7 +95,7 @@ impl Running {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()?;
-        let gone = || io::Error::other("its pipes are missing");
+        let gone = || io::Error::other("the nft process has no pipes");
         let (input, errors) = (child.stdin.take().ok_or_else(gone)?, child.stderr.take().ok_or_else(gone)?);
         Ok(Self { child, input, errors, sent: 0 })
     }
@@ -111,14 +111,17 @@ impl Running {
         while !answer.ends_with(end.as_bytes()) {
             let mut ready = [PollFd::new(self.errors.as_fd(), PollFlags::POLLIN)];
             match poll(&mut ready, PollTimeout::from(PATIENCE_MS)) {
-                Ok(0) => return Err(NftError::Lost(format!("silent for {PATIENCE_MS} ms"))),
+                Ok(0) => return Err(NftError::Lost(format!("no output for {PATIENCE_MS} ms"))),
                 Err(nix::errno::Errno::EINTR) => continue,
                 Err(error) => return Err(NftError::Lost(error.to_string())),
                 Ok(_) => {}
             }
             let length = self.errors.read(&mut chunk).map_err(|error| NftError::Lost(error.to_string()))?;
             if length == 0 {
-                return Err(NftError::Lost(format!("it ended: {}", String::from_utf8_lossy(&answer).trim())));
+                return Err(NftError::Lost(format!(
+                    "the process exited: {}",
+                    String::from_utf8_lossy(&answer).trim()
+                )));
             }
             answer.extend_from_slice(chunk.get(..length).unwrap_or_default());
         }
@@ -169,7 +172,7 @@ pub fn list(what: &[&str]) -> Result<Option<String>, NftError> {
 fn refusal(stderr: &[u8]) -> NftError {
     let text = String::from_utf8_lossy(stderr);
     let line = text.lines().find(|line| line.contains("Error:")).or_else(|| text.lines().next());
-    NftError::Refused(line.unwrap_or("without a word").trim().to_owned())
+    NftError::Refused(line.unwrap_or("no error message").trim().to_owned())
 }
 
 #[cfg(test)]

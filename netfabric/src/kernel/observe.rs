@@ -1,7 +1,8 @@
-//! Reads the kernel into `Observed`.
+//! Reads the kernel's network state into `Observed`.
 //!
-//! Decides what is ours: interfaces by name and group, routes by protocol number, addresses by interface or label, the
-//! table by name. Must not let anything else into the parts that plans remove from.
+//! This is the only place that determines what skein owns: interfaces by name and group, routes by protocol
+//! number, addresses by interface or label, and the table by name. Nothing else may enter the fields of
+//! `Observed` that plans delete from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,7 +25,7 @@ use crate::net::{HELD_LABEL, LINK_GROUP, LOOPBACK_LABEL, LinkName};
 use crate::observed::{Flow, Frontend, Link, LinkKind, Observed, PodEnd, Route, Underlay};
 use crate::table::{Element, NAME, read};
 
-/// The kernel settings that are looked at.
+/// The sysctls that are read.
 pub const SYSCTLS: &[&str] = &["net/ipv4/ip_forward"];
 
 /// Why the kernel's state could not be read.
@@ -33,7 +34,7 @@ pub enum ObserveError {
     /// A netlink dump failed.
     #[error("cannot list {0}: {1}")]
     Netlink(&'static str, #[source] io::Error),
-    /// nft did not list our table.
+    /// nft failed to list skein's table.
     #[error("cannot read back the nft table: {0}")]
     Table(#[source] NftError),
 }
@@ -41,19 +42,23 @@ pub enum ObserveError {
 /// Interface indexes by name.
 pub type Indexes = BTreeMap<LinkName, u32>;
 
-/// What a look at the kernel gives.
+/// The result of reading the kernel's state.
 #[derive(Debug)]
-pub struct Seen {
-    /// What is ours.
+pub struct Observation {
+    /// skein's objects.
     pub observed: Observed,
     /// The indexes of all interfaces.
     pub indexes: Indexes,
-    /// What others do that people must see.
+    /// Problems caused by other programs, to be reported to the user.
     pub conditions: Vec<Condition>,
 }
 
-/// Looks at everything.
-pub fn observe(route: &Routing, netfilter: &Requester, desired: &Desired) -> Result<Seen, ObserveError> {
+/// Reads the kernel's complete network state.
+pub fn observe(
+    route: &Routing,
+    netfilter: &Requester,
+    desired: &Desired,
+) -> Result<Observation, ObserveError> {
     let mut observed = Observed::default();
     let links = links::list(route).map_err(|error| ObserveError::Netlink("interfaces", error))?;
     let names: BTreeMap<u32, LinkName> =
@@ -74,15 +79,20 @@ pub fn observe(route: &Routing, netfilter: &Requester, desired: &Desired) -> Res
     observed.table = read::parse(&rules);
     take_flows(&mut observed, netfilter, desired)?;
     let indexes = names.into_iter().map(|(index, name)| (name, index)).collect();
-    Ok(Seen { observed, indexes, conditions: firewall::blocked(&rules, desired).into_iter().collect() })
+    Ok(Observation {
+        observed,
+        indexes,
+        conditions: firewall::blocked(&rules, desired).into_iter().collect(),
+    })
 }
 
-/// Which chains of other programs drop pods' traffic, and the line that helps, which opens these ports too. Blocks.
+/// Finds other programs' chains that drop pod traffic, and a command that allows it and opens `ports`.
+/// Blocks.
 pub fn firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
     rules().map_or_else(|error| Some(error.to_string()), |rules| firewall::in_the_way(&rules, 1, ports))
 }
 
-/// All rules of the machine; only our own where nft has no JSON for somebody's.
+/// All nftables rules on the host, or only skein's if nft cannot print another program's as JSON.
 fn rules() -> Result<Vec<Value>, ObserveError> {
     if let Some(rules) = nft::list(&["ruleset"]).ok().flatten().and_then(|text| read::items(&text)) {
         return Ok(rules);
@@ -142,7 +152,8 @@ fn take_routes(
     Ok(())
 }
 
-/// A route of ours whatever it looks like: what is odd about it makes it differ from every wanted one.
+/// Converts any route with skein's protocol number. An unexpected form never equals a desired route, so it
+/// gets replaced.
 fn read_route(found: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
     if found.kind == RouteType::Unreachable {
         return Route::Unreachable;
@@ -181,7 +192,8 @@ fn take_entries(
     Ok(())
 }
 
-/// A pod's end that is missing, wrong or unreachable is left out: the planner then attaches the pod again.
+/// Omits pods whose interface is missing, misconfigured or unreachable, so that the planner attaches them
+/// again.
 fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     for wanted in &desired.pods {
         let name = LinkName::of_pod(&wanted.uid.0);
@@ -194,7 +206,7 @@ fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     }
 }
 
-/// Only connections that a later endpoint could still take over: unanswered TCP, and UDP.
+/// Keeps only connections that another endpoint could still take over: unanswered TCP, and UDP.
 fn take_flows(observed: &mut Observed, netfilter: &Requester, desired: &Desired) -> Result<(), ObserveError> {
     let connections = conntrack::movable(netfilter, &[Protocol::Tcp, Protocol::Udp])
         .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
@@ -234,11 +246,11 @@ pub fn bypassed_by(flow: &conntrack::Untranslated, desired: &Desired) -> impl It
     })
 }
 
-/// The service that a connection arrived at; `None` for translations that another program made.
+/// The Service frontend that a connection was addressed to, or `None` if another program did the NAT.
 pub fn frontend_of(found: &conntrack::Translated, desired: &Desired) -> Option<Frontend> {
     let (address, protocol, port) = (found.address, found.protocol, found.port);
     let at_address = Frontend::Vip { address, protocol, port };
-    // Stand-ins for DNS have no slots.
+    // DNS fallback is NATed without load-balancing slots.
     if port == 53 && desired.dns.is_some_and(|dns| [dns.local, dns.fallback].contains(&address)) {
         return None;
     }

@@ -1,6 +1,5 @@
-//! The end of a veth that is inside a pod's namespace.
-//!
-//! Sets it up and checks it; the rest of the namespace is the pod's. Decides nothing.
+//! Configures and checks the end of a veth pair inside a pod's namespace. The rest of the namespace is left
+//! to the pod.
 
 use std::fs::File;
 use std::io;

@@ -1,7 +1,5 @@
-//! Looks, at start, whether this kernel and machine have what the fabric needs.
-//!
-//! Tries it in a scratch network namespace that nobody else sees and that goes away with the thread. Must not touch
-//! the machine's own namespace.
+//! Checks at startup that the kernel supports the required features. The checks run in a temporary network
+//! namespace, never in the host's.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -16,12 +14,11 @@ use crate::net::{LinkName, Mac};
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
     /// No namespaces: not root, or forbidden.
-    #[error("cannot make a network namespace: {0}; the agent needs root (CAP_SYS_ADMIN and CAP_NET_ADMIN)")]
+    #[error("cannot create a network namespace: {0}; the agent needs root (CAP_SYS_ADMIN and CAP_NET_ADMIN)")]
     Namespace(#[source] io::Error),
     /// No VXLAN.
     #[error(
-        "this kernel cannot make VXLAN devices ({0}): load the module (modprobe vxlan) or install the kernel's full \
-         module package"
+        "this kernel cannot create VXLAN devices ({0}): load the module (modprobe vxlan) or install the kernel's full module package"
     )]
     Vxlan(#[source] io::Error),
     /// The nft program is missing.
@@ -29,8 +26,8 @@ pub enum ProbeError {
     Program(#[source] NftError),
     /// The kernel lacks something that our rules use.
     #[error(
-        "this kernel cannot take our rules ({0}): load nf_tables, nft_chain_nat, nft_masq, nft_numgen, nft_reject_inet \
-             (modprobe), or install the kernel's full module package"
+        "this kernel does not support skein's nftables rules ({0}): load nf_tables, nft_chain_nat, nft_masq, nft_numgen, \
+         nft_reject_inet (modprobe), or install the kernel's full module package"
     )]
     Rules(#[source] NftError),
 }
@@ -69,7 +66,10 @@ mod tests {
         let answer = asked.join().unwrap();
         assert_eq!(answer.raw_os_error(), Some(libc::EOPNOTSUPP));
         let text = ProbeError::Vxlan(answer).to_string();
-        assert!(text.starts_with("this kernel cannot make VXLAN devices (Operation not supported"), "{text}");
+        assert!(
+            text.starts_with("this kernel cannot create VXLAN devices (Operation not supported"),
+            "{text}"
+        );
         assert!(text.contains("modprobe vxlan"), "{text}");
     }
 

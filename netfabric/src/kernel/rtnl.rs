@@ -1,7 +1,5 @@
-//! Routing netlink by the crate `rtnetlink`, in terms of interface indexes.
-//!
-//! One function per request or dump. Decides nothing; whose an object is, the caller knows. The crate is asynchronous
-//! and the fabric's thread is not: a connection brings the small runtime that drives it, and a request blocks.
+//! Blocking wrappers around the `rtnetlink` crate, one per request or dump, using interface indexes. That
+//! crate is asynchronous, so each connection has a small runtime of its own.
 
 pub(crate) mod addresses;
 pub(crate) mod links;
@@ -61,7 +59,7 @@ impl Routing {
 fn silent() -> io::Error {
     io::Error::new(
         io::ErrorKind::TimedOut,
-        format!("the kernel did not answer within {} s", PATIENCE.as_secs()),
+        format!("the kernel did not respond within {} s", PATIENCE.as_secs()),
     )
 }
 

@@ -1,6 +1,5 @@
-//! Plain netlink sockets, for what needs no runtime: netfilter's requests, and hearing notifications.
-//!
-//! Decides nothing. Messages are handed over as bytes; what they mean, the callers' crates know.
+//! Plain netlink sockets for netfilter requests and notifications, which need no async runtime. Callers parse
+//! the messages.
 
 use std::cell::Cell;
 use std::io;

@@ -1,6 +1,4 @@
-//! Interfaces, addresses, routes, neighbour and forwarding entries.
-//!
-//! Decides what of them there must be and which differ. Must not look at services or rules.
+//! Plans interfaces, addresses, routes, neighbour entries and forwarding entries.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -97,7 +95,7 @@ fn check_peer(desired: &Desired, peer: &Peer, blocks: &Blocks<'_>) -> Result<Ipv
         return Err(format!("underlay address {} is IPv6, which the overlay cannot use yet", peer.underlay));
     };
     if peer.name == desired.node.name {
-        return Err("has this node's own name".to_owned());
+        return Err("has the same name as this node".to_owned());
     }
     for part in &peer.networks {
         let nearest = blocks.range(..=Ipv4Net::host(part.block.last())).next_back();
@@ -144,7 +142,7 @@ impl Wanted {
             if observed.underlays.contains_key(&address.into()) {
                 draft.refuse(
                     subject,
-                    format!("{address} is this machine's own: take it out of its address pool"),
+                    format!("{address} is this node's own address: remove it from its address pool"),
                 );
             } else if let Some(link) = nearest.map(|(_, link)| link).or(usual) {
                 self.addresses.insert((link.clone(), address), subject);
@@ -158,7 +156,7 @@ impl Wanted {
             let link = LinkName::of_overlay(network.id.0);
             if draft.after.taken_names.contains(&link) {
                 let reason = format!(
-                    "an interface {link} that is not ours is in the way; remove it (ip link del {link})"
+                    "interface {link} already exists and is not managed by skein; remove it (ip link del {link})"
                 );
                 draft.refuse(subject, reason);
                 continue;
@@ -363,8 +361,8 @@ fn overlay_mtu(desired: &Desired, observed: &Observed, draft: &mut Draft) -> u32
     draft.refuse(
         Subject::Node,
         format!(
-            "no interface carries this node's address {}: the overlay cannot reach its peers; set the address, or \
-             join again with the one the node has now",
+            "no interface has this node's address {}, so the overlay cannot reach its peers; restore the address, or rejoin with \
+             the node's current one",
             desired.node.underlay
         ),
     );

@@ -1,6 +1,5 @@
-//! Which of the desired pods can be had.
-//!
-//! Decides conflicts among pods: the first by uid wins, the other is refused with the reason. Must not attach anything.
+//! Determines which of the desired pods can be attached. In a conflict the pod with the lower UID wins, and
+//! the other is rejected with a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -46,26 +45,29 @@ fn check<'a>(
 ) -> Result<Pod<'a>, String> {
     let network = desired.networks.iter().find(|network| network.cidr.contains(pod.address));
     let network = network.ok_or_else(|| {
-        format!("the network of {} is not on this node: 'skein net check' says why", pod.address)
+        format!(
+            "the network of {} is not set up on this node: run 'skein net check' for the cause",
+            pod.address
+        )
     })?;
     if let Some(other) = addresses.get(&pod.address) {
-        return Err(format!("address {} is already that of pod {}", pod.address, other.uid));
+        return Err(format!("address {} is already in use by pod {}", pod.address, other.uid));
     }
     if !network.block.contains(pod.address) || pod.address == network.overlay {
         return Err(format!(
-            "address {} is not for pods: this node gives out {} without {}",
+            "address {} is not a valid pod address: this node allocates from {}, except {}",
             pod.address, network.block, network.overlay
         ));
     }
     let link = LinkName::of_pod(&pod.uid.0);
     if links.contains(&link) {
         return Err(format!(
-            "interface name {link} is already that of another pod; delete and recreate the pod"
+            "interface name {link} is already in use by another pod; delete and recreate the pod"
         ));
     }
     if draft.after.taken_names.contains(&link) {
         return Err(format!(
-            "an interface {link} that is not ours is in the way; remove it (ip link del {link})"
+            "interface {link} already exists and is not managed by skein; remove it (ip link del {link})"
         ));
     }
     Ok(Pod { pod, network, link })

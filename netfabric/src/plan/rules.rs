@@ -1,7 +1,7 @@
-//! The nft table: which chains and elements there must be, and the two transactions that lead there.
+//! Plans the nftables table: the required chains and elements, and the two transactions that produce them.
 //!
-//! Decides what may go only in a second transaction: slots above a lowered count and chains that elements referred to,
-//! because a packet that drew a slot before the first transaction looks it up after it. Must not decide slots.
+//! Slots above a reduced endpoint count, and chains that elements referred to, are deleted only in the second
+//! transaction. A packet that selected a slot before the first transaction may still look it up afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,17 +15,17 @@ use crate::observed::{Frontend, Observed, Table};
 use crate::table::layout::chosen;
 use crate::table::{Chain, Element, VERSION, layout};
 
-/// The table as it must be.
+/// The desired contents of the table.
 pub struct Wanted {
     chains: Vec<Chain>,
     elements: BTreeSet<Element>,
 }
 
-/// How to get there.
+/// The transactions that produce the desired table.
 pub struct Changes {
-    /// Everything that packets see.
+    /// All changes that affect packets.
     pub first: Transaction,
-    /// What nothing refers to afterwards.
+    /// Deletes what is no longer referenced after the first transaction.
     pub cleanup: Transaction,
 }
 
@@ -55,7 +55,7 @@ impl Wanted {
             elements.extend(of_frontend(*frontend, &slots));
         }
         elements.extend(desired.balanced().map(|(_, balancer)| Element::Balanced(balancer.address)));
-        elements.extend(homes(desired));
+        elements.extend(service_networks(desired));
         let mut chains = chains(desired, &counts, observed.finds_sockets);
         for service in desired.served() {
             let Some(seconds) = service.traffic.affinity_seconds else { continue };
@@ -70,11 +70,13 @@ impl Wanted {
         Self { chains, elements }
     }
 
-    /// The two transactions; both empty when the table is right.
+    /// Computes the two transactions. Both are empty if the table is up to date.
     pub fn changes(&self, observed: Option<&Table>) -> Changes {
-        let Some(table) = observed.filter(|table| table.version == VERSION) else { return self.afresh() };
+        let Some(table) = observed.filter(|table| table.version == VERSION) else {
+            return self.from_scratch();
+        };
         let put_chains: Vec<Chain> =
-            self.chains.iter().filter(|chain| !is_there(chain, table)).cloned().collect();
+            self.chains.iter().filter(|chain| !is_installed(chain, table)).cloned().collect();
         let names: BTreeSet<&str> = self.chains.iter().map(|chain| chain.name.as_str()).collect();
         let delete_chains: Vec<String> =
             table.chains.keys().filter(|name| !names.contains(name.as_str())).cloned().collect();
@@ -89,7 +91,7 @@ impl Wanted {
         }
     }
 
-    fn afresh(&self) -> Changes {
+    fn from_scratch(&self) -> Changes {
         let first = Transaction {
             fresh: true,
             put_chains: self.chains.clone(),
@@ -100,8 +102,8 @@ impl Wanted {
     }
 }
 
-/// Whose the addresses of services are. Most are the first network's, and need no entry.
-fn homes(desired: &Desired) -> Vec<Element> {
+/// Maps Service addresses to their networks. Most belong to the first network and need no entry.
+fn service_networks(desired: &Desired) -> Vec<Element> {
     let [first, _, ..] = desired.networks.as_slice() else { return Vec::new() };
     let dns = desired.dns.into_iter().flat_map(|dns| [(dns.local, None), (dns.fallback, None)]);
     let all = desired.served().map(|service| (service.vip, service.traffic.network)).chain(dns);
@@ -121,7 +123,7 @@ pub fn chains(desired: &Desired, counts: &BTreeSet<u16>, finds_sockets: bool) ->
         .collect()
 }
 
-fn is_there(chain: &Chain, table: &Table) -> bool {
+fn is_installed(chain: &Chain, table: &Table) -> bool {
     table.chains.get(&chain.name).is_some_and(|rules| *rules == chain.rule_ids())
 }
 

@@ -1,4 +1,4 @@
-//! A node `a` with two peers, pods and services, for the planner's tests.
+//! Sample data for the planner's tests: a node `a` with two peers, pods and services.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

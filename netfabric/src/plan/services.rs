@@ -1,7 +1,5 @@
-//! Services and pods' host ports: which slot holds which endpoint, and which connections must be forgotten.
-//!
-//! Decides the slots so that as few as possible change: a leaving endpoint's slot gets the last one's. Must not decide
-//! which endpoints are good.
+//! Plans Services and host ports: assigns endpoints to load-balancing slots, and finds the conntrack entries
+//! to delete. To minimize changes, the last endpoint moves into the slot of a removed one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +48,7 @@ pub fn frontends(desired: &Desired, pods: &[Pod<'_>], observed: &Observed, draft
         if endpoints.len() > MAX_SLOTS {
             let count = endpoints.len();
             let reason =
-                format!("{frontend} has {count} endpoints: only the first {MAX_SLOTS} get connections");
+                format!("{frontend} has {count} endpoints: only the first {MAX_SLOTS} receive connections");
             draft.refuse(subject, reason);
         }
         owners.insert(frontend, owner);

@@ -1,5 +1,5 @@
-//! Properties of the planner: whatever the kernel held and in whatever order the world changed, one pass gets there
-//! and a second has nothing to do; foreign things are never named.
+//! Property tests of the planner: from any kernel state and after any sequence of changes, one pass
+//! converges, a second pass is empty, and foreign objects are untouched.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -185,7 +185,7 @@ fn two_pods_with_one_address_are_not_both_attached() {
     let plan = plan(&state, &empty_machine());
     assert_eq!(plan.refused.len(), 1);
     assert_eq!(plan.refused[0].subject, Subject::Pod("zz".into()));
-    assert!(plan.refused[0].reason.contains("already that of pod pod-10"));
+    assert!(plan.refused[0].reason.contains("already in use by pod pod-10"));
 }
 
 #[test]

@@ -1,7 +1,6 @@
-//! The chains of our table: what every packet of the node passes.
-//!
-//! Decides the rules, as a function of the networks, the service range and the DNS address; everything that changes
-//! often is in sets and maps, or in the chains of `chosen`. Must not depend on pods, peers or services.
+//! The table's fixed chains, which every packet on the node traverses. They depend only on the networks, the
+//! Service range and the DNS address. Pods, peers and Services are in sets and maps, or in the chains of
+//! `chosen`.
 
 pub mod chosen;
 pub mod policy;

@@ -1,7 +1,6 @@
-//! Reads our table back from what `nft -j list table` prints.
-//!
-//! Decides which elements are ours to know; what it cannot read becomes a rule or version that no plan wants, so that
-//! the table is made anew. Must not fail on what a newer nft adds.
+//! Parses skein's table from the output of `nft -j list table`. Unrecognized content becomes a rule or
+//! version that no plan matches, so the table is recreated. Fields added by newer nft versions must not cause
+//! an error.
 
 use std::net::Ipv4Addr;
 

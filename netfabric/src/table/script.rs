@@ -1,6 +1,4 @@
-//! The text of a transaction, one line, as `nft -i` takes it.
-//!
-//! Decides the order of the commands within a transaction. Must not decide what is in it.
+//! Renders a transaction as one line for `nft -i`, with its commands in a valid order.
 
 use std::collections::BTreeMap;
 

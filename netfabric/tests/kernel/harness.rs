@@ -1,6 +1,5 @@
-//! Network namespaces that are held only by this process, so that they go away with it, whatever happens.
-//!
-//! A `World` is a bridge in a namespace of its own, nodes on it, and an outside; nothing of the machine is touched.
+//! Test networks in namespaces that disappear with the test process. A `World` is a bridge in its own
+//! namespace, with nodes and an external host. The host's network is not touched.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

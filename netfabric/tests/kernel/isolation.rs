@@ -1,4 +1,4 @@
-//! Who must not be heard: strangers, pretenders, other networks.
+//! Isolation tests: traffic from unknown hosts, spoofed addresses and other networks is dropped.
 
 use netfabric::{Ipv4Net, LocalPod, Network, NetworkId};
 

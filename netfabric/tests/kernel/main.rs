@@ -1,4 +1,5 @@
-//! The fabric against a real kernel. Needs root, nft, ip, ping, conntrack and dig; touches nothing of the machine.
+//! Tests of the fabric against the real kernel, in private namespaces. They require root, nft, ip, ping,
+//! conntrack and dig.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,4 @@
-//! DNS, asked by `dig` inside of pods.
+//! DNS tests, using `dig` inside pods.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Pods reach each other, the node and the outside, and nobody who must not.
+//! Tests of connectivity from pods to other pods, the node and external hosts.
 
 use crate::harness::{OUTSIDE, World};
 

@@ -1,4 +1,4 @@
-//! Restarts, half-done work, other people's things, and the way out.
+//! Tests of restarts, interrupted work, other programs' configuration, and reset.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

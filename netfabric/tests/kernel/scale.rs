@@ -1,4 +1,4 @@
-//! Figures, on request: `cargo test -p netfabric --test kernel -- --ignored --nocapture figures`.
+//! Benchmarks, run on request: `cargo test -p netfabric --test kernel -- --ignored --nocapture figures`.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Service addresses and node ports: who answers, who is refused, and nobody hangs while endpoints change.
+//! Tests of Service addresses and NodePorts: load balancing, rejected connections, and no hangs while
+//! endpoints change.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

@@ -1,4 +1,4 @@
-//! Addresses of interfaces. Decides nothing.
+//! Netlink requests for interface addresses.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,4 +1,4 @@
-//! Interfaces: VXLAN devices and veths made, changed, removed and listed. Decides nothing.
+//! Netlink requests that create, change, delete and list VXLAN and veth interfaces.
 
 use std::io;
 use std::net::IpAddr;

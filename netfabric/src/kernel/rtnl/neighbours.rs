@@ -1,4 +1,4 @@
-//! Permanent neighbour entries, and where VXLAN devices send frames. Decides nothing.
+//! Netlink requests for permanent neighbour entries and VXLAN forwarding entries.
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -1,4 +1,5 @@
-//! Routes of the main table that carry our protocol number. Decides nothing; must not list or change others.
+//! Netlink requests for routes in the main table that have skein's protocol number. Other routes are never
+//! listed or changed.
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -1,6 +1,5 @@
-//! The chains that name single services and peers, because no map can say what they do.
-//!
-//! Decides their rules. Only first packets of the connections that they are about come here.
+//! Chains for individual Services and peers whose behaviour a map cannot express. Only the first packet of a
+//! matching connection reaches them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

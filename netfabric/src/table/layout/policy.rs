@@ -1,6 +1,6 @@
-//! The chains of network policies. Pods that are allowed the same share a chain, which is named after its rules.
-//!
-//! Decides that every packet of the side that began a connection is judged, not only the first: a stricter policy ends what is open.
+//! The chains of NetworkPolicies. Pods with the same rules share a chain, whose name is derived from those
+//! rules. Every packet from a connection's initiator is checked, so a stricter policy also ends open
+//! connections.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,6 +1,5 @@
-//! Pods that are containers as docker knows them: one container that keeps its files, is stopped and started again.
-//!
-//! Decides by which annotations a pod says so: it has no fields for it. Must not decide what follows.
+//! The annotations that mark a pod as a Docker-style container: a single container that keeps its files and
+//! can be stopped and restarted.
 
 use serde_json::{Value, json};
 

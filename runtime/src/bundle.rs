@@ -1,9 +1,8 @@
-//! A container's OCI bundle: from what the agent asks, the image says and this host allows, one
-//! `config.json`.
+//! Builds a container's OCI `config.json` from the agent's spec, the image and the host's capabilities:
+//! command, user, environment, namespaces, capabilities, limits and masked paths.
 //!
-//! Decides everything a container gets: command, user, environment, namespaces, capabilities, limits,
-//! what is masked. Pure but for reading the image's user database in its root. Must not take anything
-//! from an image but its process configuration and its users.
+//! Only the process configuration and the user database are taken from the image. Reading that database is
+//! the only I/O.
 
 mod capabilities;
 mod process;
@@ -24,15 +23,15 @@ use images::ImageConfig;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
-    #[error("neither the image nor the pod names a command; set `command` in the pod")]
+    #[error("neither the image nor the pod specifies a command; set `command` in the pod")]
     NoCommand,
     #[error(transparent)]
     User(#[from] UserError),
-    #[error("the container must not run as root (runAsNonRoot), and its user is root: set runAsUser")]
+    #[error("the container has runAsNonRoot but would run as root: set runAsUser")]
     Root,
-    #[error("capability {0:?} is unknown; write names such as NET_ADMIN, or ALL")]
+    #[error("unknown capability {0:?}; use a name such as NET_ADMIN, or ALL")]
     UnknownCapability(String),
-    #[error("capability {0} cannot be given: the agent does not hold it on this host")]
+    #[error("cannot grant capability {0}: the agent does not have it on this node")]
     CapabilityNotHeld(&'static str),
     #[error("{what} contains a zero byte")]
     ZeroByte { what: &'static str },

@@ -1,7 +1,5 @@
-//! What the agent asks for: plain descriptions of pods, containers and extra processes.
-//!
-//! Decides nothing; defaults here are the safe ones. Knows nothing of Kubernetes' documents: the agent
-//! maps them to these.
+//! The specs of pods, containers and exec processes, with safe defaults. The agent builds them from
+//! Kubernetes objects.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

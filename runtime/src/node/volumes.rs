@@ -1,7 +1,5 @@
-//! Turning a container's wished mounts into existing host paths.
-//!
-//! Decides what is created and with which mode. Sub paths are resolved inside their volume and pinned by
-//! a bind mount, so that a container cannot swap them for a symlink meanwhile (CVE-2017-1002101,
+//! Resolves a container's mounts to host paths, creating them if needed. A subPath is resolved inside its
+//! volume and pinned by a bind mount, so a container cannot swap it for a symlink (CVE-2017-1002101,
 //! CVE-2021-30465).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,9 +22,9 @@ use images::{make_dirs_in_root, open_in_root};
 pub enum VolumeError {
     #[error("host path {path}: {what}")]
     HostPath { path: PathBuf, what: &'static str },
-    #[error("{0:?} is no file name for a volume's file")]
+    #[error("invalid file name {0:?} in a volume")]
     FileName(String),
-    #[error("sub path {path:?} of the mount at {target}: {source}")]
+    #[error("subPath {path:?} of the mount at {target}: {source}")]
     SubPath { path: String, target: String, source: io::Error },
     #[error("volume for {target}: {source}")]
     Io { target: String, source: io::Error },

@@ -72,7 +72,10 @@ fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
     world.host(0).start_program_as_agent(words, false).unwrap();
     world.until_told_nothing(0);
     let text = world.fails(0, &["skein", "init"]);
-    assert!(text.contains("this kernel cannot take our rules") && text.contains("nf_tables"), "{text}");
+    assert!(
+        text.contains("this kernel does not support skein's nftables rules") && text.contains("nf_tables"),
+        "{text}"
+    );
     assert!(text.contains("Protocol not supported"), "the kernel's own words: {text}");
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     world.host(0).start_agent().unwrap();
@@ -96,7 +99,7 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
         assert!(
-            text.contains("this kernel cannot make VXLAN devices") && text.contains("modprobe vxlan"),
+            text.contains("this kernel cannot create VXLAN devices") && text.contains("modprobe vxlan"),
             "{text}"
         );
         assert!(text.contains("Operation not supported"), "the kernel's own words: {text}");

@@ -1,7 +1,5 @@
-//! What the cluster's own registry has, by the records of images.
-//!
-//! Decides which of them are in it (those with its name), and what a repository gives out: only what its own images need, so that
-//! who may read one repository reads no other.
+//! The catalog of the built-in registry, derived from the Image objects whose names refer to it. A repository
+//! serves only the blobs of its own images, so access to one repository does not expose another.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,5 @@
-//! What becomes of a request: its route, the route's guards, the backend.
-//!
-//! Decides their order. A request keeps the table that it began with; a new table keeps the connections to endpoints that stay.
+//! Handles a request: routing, access checks, then the backend. A request keeps the routing table that it
+//! started with, and a new table keeps the connections to unchanged endpoints.
 
 mod answer;
 
@@ -150,7 +149,7 @@ impl Proxy {
         let table = self.table();
         let route = table.routes.find(&host, &path).ok_or(StatusCode::NOT_FOUND)?;
         entry.owner = Some(route.owner.clone());
-        let (settings, backend) = route.leads.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        let (settings, backend) = route.destination.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         if !settings.admits(client.address) {
             return Err(StatusCode::FORBIDDEN);
         }
@@ -185,7 +184,7 @@ impl Proxy {
             .filter(|pool| !pool.endpoints.is_empty())
             .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let request = spoken(head, body, pool.endpoints[0].protocol).ok_or(BAD)?;
-        let (mut response, _lease) = pool.ask(request, settings, &self.dialer, entry).await?;
+        let (mut response, _lease) = pool.forward(request, settings, &self.dialer, entry).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             client.signs.is_upgraded.store(upgrade.is_some(), Relaxed);
             clock::spawn(tunnel(

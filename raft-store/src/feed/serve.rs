@@ -1,12 +1,12 @@
-//! The feeder's end of feeds. Decides who is fed, how much is on its way to each, when it is sent again, and when a whole state goes
-//! instead. Feeds only what this replica has applied. Must not touch raft: what it may look at is handed in as `Stock`.
+//! The feeder's side of feeds: which observers it serves, flow control, retransmission, and when to send a
+//! snapshot instead of entries. It sends only applied entries, and sees Raft only through `Stock`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::recent::Recent;
 use super::sending::Sending;
-use super::{Batch, FedEntry, Feed, News, Place, Reason, SANE, Scope, Want, encode};
+use super::{Batch, FedEntry, Feed, News, Place, Reason, Scope, TERM_INDEX_LIMIT, Want, encode};
 use crate::ids::{Millis, NodeId};
 use crate::members::Members;
 use crate::storage::Memory;
@@ -178,7 +178,7 @@ impl Feeder {
         stream: u64,
         (index, fits): (u64, bool),
     ) {
-        let known = |feed: &&mut Feeding| feed.stream == stream && index < SANE;
+        let known = |feed: &&mut Feeding| feed.stream == stream && index < TERM_INDEX_LIMIT;
         let Some(feed) = self.feeds.get_mut(&from).filter(known) else { return };
         feed.heard = now;
         if index > feed.acked {

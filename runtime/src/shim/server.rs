@@ -1,7 +1,7 @@
-//! The shim's loop: requests in, children reaped, output copied, news out.
+//! The shim's event loop: it serves requests, reaps children, copies output and sends events.
 //!
-//! Decides which child is whose: a runtime call, a container's first process, an exec'd one, or an orphan
-//! that only has to be reaped. One thread; nothing here waits for anything but poll.
+//! A child is an OCI runtime call, a container's main process, an exec process, or an orphan that only needs
+//! reaping. The loop is single-threaded and blocks only in `poll`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,8 +25,8 @@ use crate::clock;
 use crate::ids::ContainerName;
 use crate::paths::SHARED_PID;
 
-/// Without anything to do for this long the shim gives back the memory that it can get again.
-const REST: Duration = Duration::from_millis(100);
+/// After being idle for this long, the shim returns reclaimable memory to the kernel.
+const IDLE_TIME: Duration = Duration::from_millis(100);
 
 pub(super) struct Server {
     dir: PathBuf,
@@ -38,9 +38,10 @@ pub(super) struct Server {
     containers: BTreeMap<ContainerName, Container>,
     operations: BTreeMap<Pid, Operation>,
     sessions: BTreeMap<Pid, Session>,
-    /// Where the containers share their processes.
+    /// The pause process, if the containers share a PID namespace.
     pause: Option<Pause>,
-    /// Ends of processes whose pid no answered call has named yet. Emptied when no call is under way.
+    /// Exits of processes whose PID no finished runtime call has reported yet. Cleared when no call is in
+    /// progress.
     early: Vec<(Pid, End)>,
     buffer: Vec<u8>,
     quit: bool,
@@ -66,15 +67,15 @@ enum Ready {
     ViewerGone(ContainerName, RawFd),
 }
 
-/// An answer, and the descriptor that goes with it.
-struct Told {
+/// A response, with an optional file descriptor.
+struct Response {
     answer: Answer,
     fd: Option<OwnedFd>,
 }
 
-impl From<Answer> for Told {
-    fn from(answer: Answer) -> Told {
-        Told { answer, fd: None }
+impl From<Answer> for Response {
+    fn from(answer: Answer) -> Response {
+        Response { answer, fd: None }
     }
 }
 
@@ -151,7 +152,7 @@ impl Server {
         }
         let mut polled = poll(&mut fds, self.timeout());
         if polled == Ok(0) && self.operations.is_empty() {
-            // There is a shim for each pod, and nearly all of them wait nearly always: as the last thing before that.
+            // Every pod has a shim and most are idle, so release memory just before a long wait.
             crate::sys::give_memory_back();
             polled = poll(&mut fds, PollTimeout::NONE);
         }
@@ -171,10 +172,10 @@ impl Server {
 
     fn timeout(&self) -> PollTimeout {
         let Some(next) = self.operations.values().map(|operation| operation.deadline).min() else {
-            return PollTimeout::try_from(REST).unwrap_or(PollTimeout::MAX);
+            return PollTimeout::try_from(IDLE_TIME).unwrap_or(PollTimeout::MAX);
         };
         let left = next.saturating_duration_since(clock::monotonic());
-        // A call killed for its time is reaped soon: do not spin until then.
+        // A call that was killed on timeout is reaped soon. Do not busy-wait until then.
         PollTimeout::try_from(left.max(Duration::from_millis(20))).unwrap_or(PollTimeout::MAX)
     }
 
@@ -192,7 +193,7 @@ impl Server {
             Ok(Some((request, fds))) => {
                 let asker = (connection, request.id);
                 match self.call(asker, request.call, fds) {
-                    // Answered when the runtime call has ended.
+                    // The response is sent when the runtime call finishes.
                     Ok(None) => {}
                     Ok(Some(answer)) => self.reply(asker, Ok(answer)),
                     Err(refusal) => self.reply(asker, Err(refusal)),
@@ -203,7 +204,7 @@ impl Server {
         }
     }
 
-    /// The agent is gone: nobody reads its execs' output any more.
+    /// Handles an agent's disconnect, after which nobody reads the output of its exec processes.
     fn hang_up(&mut self, connection: u64) {
         self.connections.remove(&connection);
         for (pid, _) in self.sessions.iter().filter(|(_, session)| session.connection == connection) {
@@ -211,7 +212,12 @@ impl Server {
         }
     }
 
-    fn call(&mut self, asker: (u64, u64), call: Call, fds: Vec<OwnedFd>) -> Result<Option<Told>, Refusal> {
+    fn call(
+        &mut self,
+        asker: (u64, u64),
+        call: Call,
+        fds: Vec<OwnedFd>,
+    ) -> Result<Option<Response>, Refusal> {
         match call {
             Call::Create(create) => self.create(asker, create),
             Call::Start { name, limit_ms } => {
@@ -239,7 +245,7 @@ impl Server {
                 }
                 let pipes = fds.try_into().map_err(|_| Refusal::Io("attach needs two descriptors".into()))?;
                 let fd = container.attach(pipes, stdin).map_err(|error| Refusal::Io(error.to_string()))?;
-                Ok(Some(Told { answer: Answer::Done, fd }))
+                Ok(Some(Response { answer: Answer::Done, fd }))
             }
             Call::CloseInput { name } => {
                 self.container(&name)?.close_input();
@@ -254,7 +260,7 @@ impl Server {
                 let found = self.sessions.iter().find(|(_, known)| known.session == session);
                 let pid = *found.ok_or(Refusal::NotRunning)?.0;
                 if signal == libc::SIGKILL {
-                    // What it started and did not take out of its group goes with it, as with a terminal that is closed.
+                    // Kill the whole process group, as closing a terminal would.
                     let _ = nix::sys::signal::killpg(pid, Signal::SIGKILL);
                 }
                 send_signal(pid, signal)
@@ -281,7 +287,7 @@ impl Server {
         self.containers.get_mut(name).ok_or(Refusal::UnknownContainer)
     }
 
-    fn create(&mut self, asker: (u64, u64), create: Create) -> Result<Option<Told>, Refusal> {
+    fn create(&mut self, asker: (u64, u64), create: Create) -> Result<Option<Response>, Refusal> {
         if self.containers.contains_key(&create.name) {
             return Err(Refusal::Exists);
         }
@@ -299,7 +305,7 @@ impl Server {
         spawned
     }
 
-    fn spawn(&mut self, asker: (u64, u64), plan: Plan) -> Result<Option<Told>, Refusal> {
+    fn spawn(&mut self, asker: (u64, u64), plan: Plan) -> Result<Option<Response>, Refusal> {
         let spawned = operation::spawn(&self.dir, self.program.as_deref(), plan, asker);
         let (pid, operation) = spawned.map_err(|error| Refusal::Io(error.to_string()))?;
         self.operations.insert(pid, operation);
@@ -342,17 +348,17 @@ impl Server {
                     set.map_err(|error| Refusal::Io(error.to_string()))?;
                     Ok(answer.into())
                 }
-                (_, fd) => Ok(Told { answer, fd }),
+                (_, fd) => Ok(Response { answer, fd }),
             }
         });
         if let (Err(_), Kind::Delete { name }) = (&answer, &operation.kind) {
-            // Its id is never used again, so a leftover of the runtime's is in nobody's way.
+            // The ID is never reused, so any state that the runtime left behind is harmless.
             self.containers.retain(|known, container| known != name || container.is_running());
         }
-        // The answer comes before the news of the process's end, which may be here already.
+        // Respond before sending the exit event, because the process may already have exited.
         self.reply(operation.asker, answer);
         if let Some(pid) = pid {
-            self.catch_up(pid);
+            self.handle_early_exit(pid);
         }
     }
 
@@ -383,8 +389,8 @@ impl Server {
         }
     }
 
-    /// A process that ended before we knew that it was one of ours.
-    fn catch_up(&mut self, pid: Pid) {
+    /// Handles a process that exited before its PID was known.
+    fn handle_early_exit(&mut self, pid: Pid) {
         if let Some(at) = self.early.iter().position(|(known, _)| *known == pid) {
             let (_, end) = self.early.remove(at);
             self.process_ended(pid, end);
@@ -393,10 +399,10 @@ impl Server {
 
     fn process_ended(&mut self, pid: Pid, end: End) {
         if let Some(Session { connection, session }) = self.sessions.remove(&pid) {
-            self.tell(connection, &Message::SessionExited { session, code: end.code });
+            self.send_message(connection, &Message::SessionExited { session, code: end.code });
             return;
         }
-        // Its containers die with it, and the next one needs another.
+        // The containers die with the pause process, and the next container needs a new one.
         if self.pause.take_if(|pause| pause.pid == pid).is_some() {
             return;
         }
@@ -410,25 +416,25 @@ impl Server {
         let message = Message::Exited { name, attempt, exit };
         let connections: Vec<u64> = self.connections.keys().copied().collect();
         for connection in connections {
-            self.tell(connection, &message);
+            self.send_message(connection, &message);
         }
     }
 
-    fn reply(&mut self, asker: (u64, u64), told: Result<Told, Refusal>) {
-        let (answer, fd) = match told {
-            Ok(Told { answer, fd }) => (Ok(answer), fd),
+    fn reply(&mut self, asker: (u64, u64), response: Result<Response, Refusal>) {
+        let (answer, fd) = match response {
+            Ok(Response { answer, fd }) => (Ok(answer), fd),
             Err(refusal) => (Err(refusal), None),
         };
         let fds: Vec<BorrowedFd> = fd.iter().map(AsFd::as_fd).collect();
-        self.tell_with(asker.0, &Message::Reply { id: asker.1, answer }, &fds);
+        self.send_message_with(asker.0, &Message::Reply { id: asker.1, answer }, &fds);
     }
 
-    /// An agent that does not read is cut off; it finds everything again by `Status`.
-    fn tell(&mut self, connection: u64, message: &Message) {
-        self.tell_with(connection, message, &[]);
+    /// Sends a message. An agent that does not read is disconnected, and resynchronizes with `Status`.
+    fn send_message(&mut self, connection: u64, message: &Message) {
+        self.send_message_with(connection, message, &[]);
     }
 
-    fn tell_with(&mut self, connection: u64, message: &Message, fds: &[BorrowedFd]) {
+    fn send_message_with(&mut self, connection: u64, message: &Message, fds: &[BorrowedFd]) {
         let Some(socket) = self.connections.get(&connection) else { return };
         if protocol::send(socket, message, fds).is_err() {
             self.hang_up(connection);
@@ -436,7 +442,7 @@ impl Server {
     }
 }
 
-fn send_signal(pid: Pid, signal: i32) -> Result<Option<Told>, Refusal> {
+fn send_signal(pid: Pid, signal: i32) -> Result<Option<Response>, Refusal> {
     match crate::sys::send_signal(pid, signal) {
         Ok(()) => Ok(Some(Answer::Done.into())),
         Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => Err(Refusal::NotRunning),

@@ -1,6 +1,5 @@
-//! The cgroups of hosts: `/skein-test/RUN/HOST` in every hierarchy, made before and removed after a host.
-//!
-//! Touches nothing outside /skein-test, and kills only processes inside a directory that it removes.
+//! Creates and removes each host's cgroup, `/skein-test/RUN/HOST`, in every hierarchy. It touches nothing
+//! outside /skein-test, and kills only processes in a cgroup that it is removing.
 
 use std::fs;
 use std::io;
@@ -73,7 +72,7 @@ pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
             if !owner_lives(name)
                 && let Err(error) = remove(&parent.join(name))
             {
-                tracing::warn!(%error, "cgroups of an earlier bed are left");
+                tracing::warn!(%error, "cannot remove the cgroups of an earlier testbed");
             }
         }
         let _ = fs::remove_dir(parent);

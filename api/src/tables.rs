@@ -1,6 +1,4 @@
-//! Tables: what `get` prints for each kind.
-//!
-//! Decides columns and cells. It must not read the clock: ages are counted at the time handed in.
+//! The table columns and cells that `get` prints for each kind.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

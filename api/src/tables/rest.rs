@@ -1,6 +1,4 @@
-//! Cells of the kinds that say who may do what, how pods are reached and how many there are to be.
-//!
-//! Decides how their lists are shortened to one cell.
+//! Table cells for the access control, networking and scaling kinds.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

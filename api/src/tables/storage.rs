@@ -1,6 +1,4 @@
-//! Cells of what pods keep and read: Secrets, claims, volumes and their classes.
-//!
-//! Decides the short words for access modes, and that a class says whether it is the default.
+//! Table cells for Secrets, PersistentVolumeClaims, PersistentVolumes and StorageClasses.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

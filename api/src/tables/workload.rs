@@ -1,6 +1,5 @@
-//! Cells of pods and of what makes pods.
-//!
-//! Decides the derived words that users know from kubectl (`CrashLoopBackOff`, `Completed`, `Terminating`).
+//! Table cells for pods and workloads, including kubectl's derived statuses (`CrashLoopBackOff`, `Completed`,
+//! `Terminating`).
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

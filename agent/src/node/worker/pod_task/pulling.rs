@@ -86,7 +86,14 @@ impl PodTask {
         let policy = container["imagePullPolicy"].as_str().unwrap_or("IfNotPresent");
         let again = self.waiting.get(name).is_some_and(|waiting| REASONS.contains(&waiting.reason));
         let chosen = match self.pin(pod, name, reference).await {
-            Some(digest) => self.pinned(pod, digest, reference, policy).await,
+            Some(digest) => match self.pinned(pod, digest, reference, policy).await {
+                // The container has files here, and its image is gone from this disk and from every reachable node.
+                // An image that is loaded under the same name is the only way to start it with those files.
+                Err(ImageError::NoHolder { .. }) if self.last_image(pod, name, reference).await.is_some() => {
+                    self.choose(pod, name, reference, policy).await
+                }
+                pinned => pinned,
+            },
             None => self.choose(pod, name, reference, policy).await,
         };
         chosen.map_err(|error| {

@@ -1,7 +1,7 @@
-//! The service `kubernetes` in `default`, by which pods find the cluster's API.
+//! The `kubernetes` Service in the `default` namespace, through which pods reach the API.
 //!
-//! Decides that it is always there, at an address that no other service gets, and that it leads to the members whose agents answer. Must not
-//! touch what people add to it.
+//! Keeps it at a reserved address, with the nodes whose agents are reachable as its endpoints. Fields that
+//! users add are preserved.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

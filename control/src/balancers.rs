@@ -1,7 +1,7 @@
-//! LoadBalancer services: their addresses, and the machines that hold them.
+//! Assigns LoadBalancer Services an address and a node that holds it.
 //!
-//! Decides both, and that both stay for as long as they can: a move breaks connections. Must not touch services of another class, or
-//! such that another program has given an address.
+//! Both are kept for as long as possible, because moving an address breaks connections. Services of another
+//! class, or with an address assigned by another program, are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -95,7 +95,7 @@ fn written(
         Some(Ok((address, holder))) => {
             service.set_annotation(HOLDER, holder);
             service.set(&["status", "loadBalancer"], json!({"ingress": [{"ip": address, "ipMode": "VIP"}]}));
-            ("True", "AddressHeld", format!("{address} is on machine {holder}"))
+            ("True", "AddressHeld", format!("{address} is held by node {holder}"))
         }
         Some(Err(why)) => ("False", "AddressPending", why),
     };
@@ -121,23 +121,23 @@ impl<'a> Shared<'a> {
                     .flatten()
                     .filter(|address| !matches!(address.octets()[3], 0 | 255));
                 let lack = if self.pools.is_empty() {
-                    "There is no address pool"
+                    "No address pool exists"
                 } else {
-                    "All addresses of the pools are in use"
+                    "All addresses in the address pools are in use"
                 };
                 own.into_iter().chain(pooled).find(|address| other(address).is_none()).ok_or_else(|| {
-                    format!("{lack}: 'skein address-pool add FIRST-LAST' adds free addresses of the machines' subnet")
+                    format!("{lack}: add unused addresses from the nodes' subnet with 'skein address-pool add FIRST-LAST'")
                 })?
             }
             asked => asked.parse().ok().filter(is_pooled).ok_or_else(|| {
                 format!(
-                    "loadBalancerIP {asked} is in no address pool: 'skein address-pool add {asked}' adds it"
+                    "loadBalancerIP {asked} is not in any address pool: add it with 'skein address-pool add {asked}'"
                 )
             })?,
         };
         if let Some(owner) = other(&address) {
             return Err(format!(
-                "{address} belongs to {} {}: ask for another loadBalancerIP",
+                "{address} belongs to {} {}: choose another loadBalancerIP",
                 owner.kind(),
                 owner.name()
             ));
@@ -169,7 +169,9 @@ impl<'a> Shared<'a> {
             (is_local && lacks, is_cordoned, Some(name) != current, lacks, self.loads.get(name))
         });
         let best = best.map(Object::name).or(current);
-        let best = best.ok_or_else(|| format!("No machine is ready and without the label {EXCLUDED}"))?;
+        let best = best.ok_or_else(|| {
+            format!("No node can hold the address: every node is not ready or has the label {EXCLUDED}")
+        })?;
         *self.loads.entry(best).or_default() += usize::from(Some(best) != current);
         Ok(best)
     }

@@ -1,6 +1,5 @@
-//! What every cluster and every namespace has: a service account, the CA's certificate, the default network, and the priority classes of system pods.
-//!
-//! Decides that they are there, and made anew when somebody deletes them. Nothing here acts upon them.
+//! Creates the default objects, and recreates them if they are deleted: each namespace's service account and
+//! CA certificate, the default network, and the system priority classes.
 
 use api::Object;
 use api::network::Network;

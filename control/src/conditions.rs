@@ -1,6 +1,4 @@
-//! The list of conditions in a status.
-//!
-//! Decides that a condition's transition time changes only with its status. Must not invent conditions.
+//! Updates the conditions in a status. A condition's transition time changes only when its status does.
 
 use api::Object;
 use serde_json::{Value, json};

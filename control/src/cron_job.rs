@@ -1,7 +1,7 @@
-//! CronJobs: a job each time that the schedule comes due.
+//! The CronJob controller: creates a Job for each scheduled run, deletes old Jobs and updates the status.
 //!
-//! Decides which run is due, which jobs of earlier runs go, and what the status says. A run's job is made by the transaction that writes
-//! down when it was due, so that none comes twice, whoever leads. Must not judge how a job fares.
+//! A Job is created in the transaction that records its scheduled time, so a change of leader cannot
+//! duplicate a run.
 
 use api::Object;
 use api::cron::{self, Schedule};

@@ -1,7 +1,6 @@
-//! DaemonSets: a pod on every machine that fits.
+//! The DaemonSet controller: creates one pod for each eligible node, for the scheduler to place there.
 //!
-//! Decides which machines these are, and binds each pod to its own; [`rolling`] how an update goes through them. Pods of a machine that
-//! does not answer are left to it. Must not place pods: the scheduler does.
+//! Pods on unreachable nodes are left alone. Updates are planned in [`rolling`].
 
 mod rolling;
 
@@ -168,8 +167,7 @@ impl<'a> Daemons<'a> {
             Some(due) if due > self.cx.now.wall => step.wake_at(due),
             _ => {
                 let name = pod.1.object.name();
-                let text =
-                    format!("Found failed daemon pod {name} on node {}: it is made anew", machine.name);
+                let text = format!("Found failed daemon pod {name} on node {}: recreating it", machine.name);
                 step.warn((self.set.kind, &self.set.object), "FailedDaemonPod", text);
                 self.remove(pod, step);
             }

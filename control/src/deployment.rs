@@ -1,7 +1,6 @@
-//! Deployments: one ReplicaSet for each version of the template, moved from the old to the new within surge and unavailability.
+//! The Deployment controller: manages one ReplicaSet for each version of the pod template.
 //!
-//! Decides which sets there are and what each should have ([`rolling`]), and says how far it is ([`status`]). Must not make or
-//! remove pods.
+//! [`rolling`] computes the replica counts, and [`status`] reports progress.
 
 mod rolling;
 mod status;

@@ -1,7 +1,6 @@
-//! PodDisruptionBudgets: how many of some pods may be evicted now.
+//! Computes a PodDisruptionBudget's status: the expected and healthy pods, and how many may be evicted.
 //!
-//! Decides how many there should be, how many must be healthy, and what that allows. An eviction lowers it in the transaction that takes
-//! the pod (the API server's); nothing here removes one.
+//! The API server enforces the budget, and decrements it in the transaction that evicts a pod.
 
 use api::keys;
 use api::kinds::Kind;

@@ -1,8 +1,6 @@
-//! Planned writes on their way to the store: grouped so that what belongs together is one transaction, and remembered until
-//! the local state shows their result.
+//! Groups planned writes into transactions, and tracks them until the local state shows their result.
 //!
-//! Decides which steps may be taken (never one that writes what is already on its way) and how they become transactions.
-//! Must not know what the objects mean.
+//! A step is rejected if it writes an object that already has a write in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 

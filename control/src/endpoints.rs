@@ -1,7 +1,7 @@
-//! EndpointSlices: who serves a Service.
+//! The EndpointSlice controller: lists a Service's pods with their readiness and ports.
 //!
-//! Decides which pods are endpoints (all that have an address and have not ended), which of them are ready for connections, on which
-//! ports, in how many slices. Must not touch slices that others manage, nor write what says nothing new.
+//! Every pod that has an address and has not terminated is an endpoint. Slices managed by others are left
+//! alone, and unchanged slices are not rewritten.
 
 pub mod home;
 pub mod objects;

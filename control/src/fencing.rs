@@ -1,11 +1,12 @@
 //! Fencing: pods that must run at most once, even when their node is only partitioned.
 //!
-//! The node renews a lease for each such pod ([`Leases`]), and its guard freezes the pod when the lease expires. The node publishes
-//! in its own Node object which pods the guard covers ([`Record`]). The leader replaces only pods that this record covers, and only
-//! after it has seen the node unreachable for longer than their lease ([`crate::nodes`]). The leader never infers what a node believes,
-//! so edits made during a partition cannot lead to two instances.
+//! The node renews a lease for each such pod ([`Leases`]), and its guard freezes the pod when the lease
+//! expires. The node publishes in its own Node object which pods the guard covers ([`Record`]). The leader
+//! replaces only pods that this record covers, and only after it has seen the node unreachable for longer
+//! than their lease ([`crate::nodes`]). The leader never infers what a node believes, so edits made during a
+//! partition cannot lead to two instances.
 //!
-//! This module defines the record and the timing. Must not read a clock or freeze anything.
+//! This module defines the record and the timing.
 
 mod leases;
 pub(crate) mod policy;

@@ -1,6 +1,8 @@
-//! Owned objects without owners, those that their controller does not select any more, and deletions that wait for dependents.
+//! The garbage collector: handles objects whose owners are gone, objects that their controller no longer
+//! selects, and deletions that wait for dependents.
 //!
-//! Decides by uid: an owner of the same name is not the same owner. Must not judge owners of kinds that it does not follow.
+//! Owners are matched by UID, not by name. Owners of kinds that the controllers do not watch are never
+//! considered gone.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! What a Node object says of its machine: whether it is well, without its agent, or dead.
+//! A node's health as recorded in its Ready condition: healthy, agent unreachable, or dead.
 //!
-//! Decides how the Ready condition is read and how it is written by the leader. It must not decide deaths.
+//! Reads the condition and builds the leader's updates to it. Failure detection is in the `agent` crate.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl Health {
 
     fn said(self) -> (&'static str, &'static str, &'static str) {
         match self {
-            Health::Well => ("True", "AgentReady", "the agent runs"),
+            Health::Well => ("True", "AgentReady", "the agent is running"),
             Health::Away => (
                 "Unknown",
                 AGENT_AWAY,
@@ -56,7 +56,7 @@ impl Health {
 
 /// The names of the nodes for which this holds.
 pub fn nodes_that(view: &View, holds: impl Fn(Health) -> bool) -> BTreeSet<String> {
-    let kind = Kind::by_name("Node").expect("Node is a row of the table of kinds");
+    let kind = Kind::by_name("Node").expect("Node is a built-in kind");
     let prefix = keys::prefix(kind, None);
     let nodes =
         view.prefix(prefix.as_bytes(), None).filter_map(|entry| Object::from_slice(entry.value()).ok());

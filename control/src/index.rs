@@ -1,7 +1,7 @@
-//! The cluster as controllers see it: every object by key, and indexes by owner, label and node.
+//! The controllers' object cache, indexed by key, owner, label and node.
 //!
-//! Decides only what can be looked up without a scan. It holds what was observed plus what is planned and not yet applied;
-//! it must not know which is which ([`super::draft`] does), nor read the store.
+//! It holds the observed state plus planned writes that are not applied yet. Only [`super::draft`]
+//! distinguishes the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,7 +1,7 @@
-//! Where Ingresses are reached: their class, their load balancer, their status.
+//! Manages the IngressClass, the LoadBalancer Service and the status of Ingresses.
 //!
-//! Decides that the balancer's service is made once there are an Ingress and an address pool, and stays: names point at its address.
-//! Must not touch what people change in it.
+//! The Service is created once an Ingress and an address pool exist. It is never deleted, because DNS records
+//! point at its address, and users' changes to it are preserved.
 
 use api::ingress::{self, CLASS, CONTROLLER, READY, SERVICE};
 use api::{Object, balancer};

@@ -1,7 +1,6 @@
-//! Jobs: pods that run to their end, and are tried again when they fail.
+//! The Job controller: runs pods to completion and retries failed ones.
 //!
-//! Decides how many pods run and when a failed one is followed by the next; [`outcome`] when the job is over. Pods that ended are kept.
-//! Must not place pods.
+//! Terminated pods are kept. [`outcome`] determines when the Job has finished.
 
 mod indexed;
 mod outcome;

@@ -1,6 +1,4 @@
-//! The names by which controllers know things: store keys of objects, and uids.
-//!
-//! Decides nothing: each is its own type so that none can be taken for another.
+//! Distinct types for store keys and UIDs, so that they cannot be confused.
 
 use std::borrow::Borrow;
 use std::fmt;

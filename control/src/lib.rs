@@ -1,14 +1,15 @@
-//! Controllers and scheduler: what the cluster should be becomes pods on nodes. They run on the leader only.
+//! The controllers and the scheduler. They run only on the leader.
 //!
-//! [`Control`] is a synchronous core. It is handed the replicated state and its changes, the time, a seed and the brake, and gives
-//! transactions to propose as data. It plans against a working copy (`index`) that holds what it has planned already, so that one
-//! round goes from a Deployment to placed pods, in one transaction. It decides who is asked when (`queue`) and what is on its
-//! way (`draft`); what is decided lives in one module for each controller. It must not read a clock, draw randomness of its own
-//! or propose anything; the agent's driver does.
+//! [`Control`] is a synchronous core. It takes the replicated state and its changes, the time, a random seed
+//! and the eviction pause, and returns transactions for the agent to propose. It never reads a clock or does
+//! I/O. It plans against a working copy (`index`) that includes its own pending writes, so one round can go
+//! from a Deployment to scheduled pods in a single transaction. `queue` selects the controllers to run,
+//! `draft` tracks writes in flight, and each controller has its own module.
 //!
-//! What keeps plans from taking effect twice or too late: every write compares the revision that it rests on; whoever makes pods
-//! writes their owner in the same transaction; an object whose write is on its way is not written again until the local state
-//! shows it; and the driver proposes with the leader's epoch.
+//! Four rules keep a plan from being applied twice or too late: every write compares the revision that it was
+//! based on; a controller that creates pods writes their owner in the same transaction; an object with a
+//! write in flight is not written again until the local state shows the result; and the agent proposes with
+//! the leader's epoch.
 
 mod api_service;
 mod balancers;
@@ -151,10 +152,7 @@ impl Control {
         {
             let count = times.entry(work.clone()).or_default();
             if *count >= TIMES_PER_ROUND {
-                tracing::error!(
-                    ?work,
-                    "controllers do not come to an agreement; this is looked at again with the next change"
-                );
+                tracing::error!(?work, "controllers did not converge; retrying on the next change");
                 continue;
             }
             let steps = self.decide(view, now, &work);

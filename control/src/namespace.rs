@@ -1,7 +1,5 @@
-//! Namespaces that are being deleted.
-//!
-//! Decides that their pods go first, then the rest of their content, and then they; conditions report what remains.
-//! Must not touch a namespace that stays.
+//! Finalizes a terminating namespace: deletes its pods, then its other objects, then the namespace.
+//! Conditions report what remains.
 
 use std::collections::BTreeMap;
 

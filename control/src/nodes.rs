@@ -1,8 +1,8 @@
-//! Pods on unreachable nodes. Those on healthy nodes are subject only to taints ([`super::taints`]).
+//! Handles pods on unreachable nodes. Pods on healthy nodes are subject only to taints ([`super::taints`]).
 //!
-//! Carries out what [`fate`] decides, and evicts pods from a node whose agent has been down for too long. Controllers give up and replace
-//! their own pods ([`super::replica_set`] and [`super::job`] in one transaction, [`super::stateful_set`] in two). Must not decide
-//! whether a node is dead.
+//! Carries out what [`fate`] decides, and evicts pods from a node whose agent has been down for too long.
+//! Controllers give up and replace their own pods ([`super::replica_set`] and [`super::job`] in one
+//! transaction, [`super::stateful_set`] in two).
 
 mod fate;
 

@@ -1,6 +1,5 @@
-//! What controllers and scheduler know of a pod, read once per change from its document.
-//!
-//! Decides how phase, conditions and requests are read; must not decide what follows from them.
+//! The pod fields that the controllers and the scheduler use (phase, conditions, requests), parsed once per
+//! change.
 
 use std::collections::BTreeMap;
 

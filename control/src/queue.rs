@@ -1,6 +1,4 @@
-//! Which decisions a change makes necessary.
-//!
-//! Decides only whom a change concerns, by the indexes; must not look at what they would decide.
+//! The work queue: uses the indexes to find the objects that must be reconciled after a change.
 
 mod volumes;
 

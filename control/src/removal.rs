@@ -1,6 +1,5 @@
-//! How a controller removes an object: at once, or by asking its node.
-//!
-//! Decides which of the two, by the rules of the API's DELETE. Must not decide whether.
+//! Deletes an object for a controller, either immediately or gracefully through its node, by the same rules
+//! as the API's DELETE.
 
 use api::Object;
 use api::duration::rfc3339;

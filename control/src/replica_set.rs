@@ -1,7 +1,7 @@
-//! ReplicaSets: as many pods as asked for.
+//! The ReplicaSet controller: creates and deletes pods to match the replica count.
 //!
-//! Decides how many pods are made and which are removed. Pods and the set's status are written together, comparing the set's
-//! revision, so that no plan can take effect twice. Must not place pods.
+//! The pods and the ReplicaSet's status are written in one transaction that compares its revision, so a plan
+//! cannot be applied twice.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ pub fn room_to_wait(cx: &Context<'_>, uid: &str) -> i64 {
 
 /// Why there are fewer pods than wanted.
 pub fn held_message() -> String {
-    format!("{WAITING} pods wait for a node: further ones are made when these have one")
+    format!("{WAITING} pods are waiting to be scheduled: more will be created once they are")
 }
 
 /// Says why pods are missing, once.

@@ -1,7 +1,6 @@
-//! The history of a StatefulSet or DaemonSet: a ControllerRevision for each template that it had.
+//! The revision history of a StatefulSet or DaemonSet: one ControllerRevision for each pod template.
 //!
-//! Decides which revision the present template is, what number it has, and which old ones are forgotten. Must not decide which pods
-//! follow it.
+//! Finds and numbers the current revision, and prunes old ones.
 
 use api::kinds::Kind;
 use api::patch::three_way::APPLIED;

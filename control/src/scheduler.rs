@@ -1,7 +1,7 @@
-//! Which node a pod runs on.
+//! The scheduler: filters and scores nodes for each pending pod, and explains why a pod does not fit.
 //!
-//! Decides by filter, score and explanation, in one pass over all pods that wait: sums include what this pass has placed. Nodes
-//! are compared once per kind of pod, not once per pod. Must not make or remove pods.
+//! All pending pods are scheduled in one pass, which accounts for the pods that it has already placed. Nodes
+//! are compared once for each group of equivalent pods.
 
 mod claims;
 mod filter;

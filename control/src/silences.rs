@@ -1,4 +1,4 @@
-//! How long this leader has seen each node unreachable. Decides nothing.
+//! Tracks how long the current leader has seen each node unreachable.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

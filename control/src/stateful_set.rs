@@ -1,7 +1,7 @@
-//! StatefulSets: pods with names, places in an order and claims of their own.
+//! The StatefulSet controller: pods with stable names, ordinals and their own claims.
 //!
-//! Decides what each ordinal's pod is made of; [`order`] who comes and goes next. A pod is made when the last one of its name is gone, so
-//! that no name ever runs twice. Must not place pods, nor bind claims.
+//! [`order`] chooses the next pod to create or delete. A pod is created only after the previous pod of that
+//! name is gone, so two never run at once.
 
 mod claims;
 mod order;
@@ -206,7 +206,9 @@ impl<'a> Members<'a> {
         let namespace = self.set.object.namespace();
         let key = Kind::by_name("Pod").map(|kind| ObjectKey::new(kind, namespace, &name)).ok_or(None)?;
         if self.cx.known(&key).is_some() {
-            return Err(Some(format!("the pod {name} is not of this set: delete or rename it")));
+            return Err(Some(format!(
+                "pod {name} exists and does not belong to this StatefulSet: delete or rename it"
+            )));
         }
         if !self.cx.is_open(namespace) || !claims::make(self.cx, self.set, &name, step) {
             return Err(None);

@@ -1,6 +1,4 @@
-//! What one decision sees and what it says: [`Context`] in, [`Step`] out.
-//!
-//! Decides nothing. A step takes effect as a whole or not at all.
+//! The input ([`Context`]) and output ([`Step`]) of one reconciliation. A step is applied atomically.
 
 use std::cell::Cell;
 
@@ -210,7 +208,7 @@ impl Step {
     ) {
         match self.events.iter().filter(|event| event.reason == reason).count() {
             0..NAMED => self.tell(known, reason, format!("{verb} pod: {}", pod.name())),
-            NAMED => self.tell(known, reason, format!("{verb} further pods")),
+            NAMED => self.tell(known, reason, format!("{verb} more pods")),
             _ => {}
         }
     }

@@ -1,6 +1,4 @@
-//! Old events.
-//!
-//! Decides that an event is kept for an hour after it was last seen. Must not write while there is nothing to remove.
+//! Deletes events an hour after they were last seen. Writes nothing if none has expired.
 
 use api::kinds::Kind;
 use api::{Object, keys};

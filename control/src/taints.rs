@@ -1,7 +1,7 @@
-//! Taints `NoExecute`: pods that do not tolerate one leave its node.
+//! Evicts pods that do not tolerate a `NoExecute` taint of their node, immediately or after
+//! `tolerationSeconds`.
 //!
-//! Decides who goes, and when: at once, or after `tolerationSeconds`. What the taint of a silent machine means is decided in
-//! [`super::nodes`]. Must not decide where the next pod goes.
+//! The taint of an unreachable node is handled in [`super::nodes`].
 
 use api::Object;
 use jiff::{SignedDuration, Timestamp};
@@ -72,7 +72,7 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Known) -> Vec<Step> {
             step.read(key.clone());
             let name = taint["key"].as_str().unwrap_or("");
             let text = format!(
-                "Node {} has the taint {name}, which the pod does not tolerate any longer",
+                "Node {} has the taint {name}, which the pod does not tolerate or no longer tolerates",
                 node.object.name()
             );
             step.warn((pod.kind, &pod.object), "TaintManagerEviction", text);

@@ -1,7 +1,6 @@
-//! New objects as controllers make them: what the API server puts into an object that a client creates, and a pod from its
-//! owner's template.
+//! Builds the objects that controllers create, such as a pod from its owner's template.
 //!
-//! Decides metadata, owner references and first status; must not decide how many are made.
+//! Sets the owner references, and the metadata and initial status that the API server would set.
 
 use api::kinds::Kind;
 use api::{Object, defaults, first_status, names};

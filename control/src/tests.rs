@@ -1,4 +1,4 @@
-//! The controllers on a real store, in memory: what comes out for what goes in.
+//! Controller tests against a real in-memory store.
 
 mod away;
 mod balancers;

@@ -1,7 +1,7 @@
-//! PersistentVolumeClaims and PersistentVolumes: which belong together, and when each may go.
+//! The PersistentVolume controller: binds claims, sets phases and protects objects that are in use.
 //!
-//! Decides phases, protection, and the volume of every claim that does not wait for its first pod: those are the scheduler's, which binds a
-//! claim together with the pod ([`crate::scheduler`]). Must not remove directories: the agent of their machine does.
+//! `WaitForFirstConsumer` claims are bound together with their pod by [`crate::scheduler`]. A volume's
+//! directory is removed by the agent on its node.
 
 pub mod anonymous;
 pub mod binding;
@@ -102,7 +102,11 @@ fn outlook<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Outlook<
     }
     match place::choose(cx.world, node) {
         Some(place) => Outlook::Gets(Box::new(binding::make(cx, (key, claim), class, place))),
-        None => Outlook::Waits(true, "ProvisioningFailed", "no machine takes volumes at present".into()),
+        None => Outlook::Waits(
+            true,
+            "ProvisioningFailed",
+            "no node is currently available for new volumes".into(),
+        ),
     }
 }
 
@@ -115,8 +119,9 @@ fn named<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object, name: &str) -
             Outlook::Gets(Box::new(binding::join(cx, (key, claim), (&volume_key, volume))))
         }
         Some(_) => {
-            let text =
-                format!("volume \"{name}\" is not free, or has not the claim's class, size or access modes");
+            let text = format!(
+                "volume \"{name}\" is not available, or does not match the claim's class, size or access modes"
+            );
             Outlook::Waits(true, "VolumeMismatch", text)
         }
         None if matches!(claim.text("/status/phase"), "Bound" | "Lost") => Outlook::Lost(name.into()),

@@ -1,7 +1,6 @@
-//! How an update of a DaemonSet goes through the machines.
+//! Plans the rolling update of a DaemonSet from a summary of each node's pods.
 //!
-//! Decides by what each machine has, without looking at objects. Old pods that do not work are replaced at once, the others within
-//! the bounds.
+//! Old pods that are unavailable are replaced immediately, the others within the update's limits.
 
 /// The pods of one machine, of the present revision and of an older one: whether each is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

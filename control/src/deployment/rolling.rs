@@ -1,7 +1,7 @@
-//! How many replicas each set of a deployment should have now.
+//! Computes the replica count of each ReplicaSet during a rolling update.
 //!
-//! Decides by surge and unavailability: together never more than replicas + surge, available never fewer than replicas −
-//! unavailable through our doing. Must not look at single pods.
+//! The total never exceeds `replicas + maxSurge`, and scaling down never leaves fewer than `replicas -
+//! maxUnavailable` pods available.
 
 use api::validate::workload::share;
 use serde_json::Value;

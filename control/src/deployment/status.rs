@@ -1,6 +1,4 @@
-//! What a deployment says of itself: counts, and the conditions that `kubectl rollout status` reads.
-//!
-//! Decides whether it is available, progresses, is complete or has stalled. Must not scale anything.
+//! A Deployment's status: replica counts and the conditions that `kubectl rollout status` reads.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};

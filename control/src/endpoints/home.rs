@@ -1,6 +1,7 @@
-//! Which network a service stays in while its pods come and go.
+//! Chooses the network that a Service belongs to.
 //!
-//! Decides that it moves only when all its pods are elsewhere, and tells of pods that it selects and cannot lead to.
+//! A Service moves only when all its pods are in other networks. Selected pods that it cannot route to are
+//! reported.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let home = network::named_by(&known.object).unwrap_or(now);
     match found.iter().find(|name| **name != home) {
         Some(other) => {
-            let message = format!("It is in network {home}: its pods in {other} get no connections");
+            let message = format!("The Service is in network {home}: its pods in {other} receive no traffic");
             conditions::set(
                 &mut service,
                 &Condition { name: APART, status: "True", reason: APART, message: &message },

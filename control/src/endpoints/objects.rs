@@ -1,7 +1,7 @@
-//! Endpoints objects, the older form of slices: of a service with a selector they say what its slices say; for one without, people write
-//! them, and slices follow.
+//! Keeps legacy Endpoints objects and EndpointSlices in sync.
 //!
-//! Decides which of both follows the other. Must not look at pods.
+//! For a Service with a selector, Endpoints mirror the slices. For one without, users write the Endpoints and
+//! the slices mirror them.
 
 use std::collections::BTreeMap;
 

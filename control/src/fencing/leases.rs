@@ -1,8 +1,9 @@
 //! A node's side of fencing: which of its pods have a lease, until when, and which may start.
 //!
-//! A lease is renewed by a linearizable read that shows the node healthy and the pod still its own. It counts from before the read began.
-//! The guard must never allow more than the published [`Record`] says, so a lease is shortened before the record changes and extended
-//! after. Must not read a clock or write to the store: the driver does, in the order that [`Leases::renew`] describes.
+//! A lease is renewed by a linearizable read that shows the node healthy and the pod still assigned to it.
+//! The lease period starts before that read. The guard must never allow more than the published [`Record`]
+//! says, so a lease is shortened before the record changes and extended after. The driver reads the clock and
+//! writes to the store, in the order that [`Leases::renew`] describes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
-//! Which pods are exclusive, which cannot run on another node, and which get a lease.
+//! Determines which pods must run at most once, which cannot run on another node, and which get a lease.
 //!
-//! The leader and the nodes use the same rules, each on its own copy of the objects. Must not look at a node's health.
+//! The leader and the nodes apply the same rules, each to its own copy of the objects. Node health plays no
+//! part.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;

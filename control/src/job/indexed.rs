@@ -1,6 +1,4 @@
-//! Indexed jobs: each index succeeds once.
-//!
-//! Decides which indexes are done, given up or next, and what a pod is told of its index. Must not decide how many pods run.
+//! Indexed Jobs: tracks which indexes have succeeded, have failed or run next, and passes each pod its index.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,5 @@
-//! Whether a job is over, and how it says so.
-//!
-//! Decides completion and failure (policies, limits, deadline). Must not make or remove pods.
+//! Determines whether a Job has completed or failed, from its policies, limits and deadline, and sets its
+//! conditions.
 
 use api::Object;
 use api::indexes::Indexes;

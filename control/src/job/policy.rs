@@ -1,6 +1,5 @@
-//! What a failed pod means for its job: its `podFailurePolicy`.
-//!
-//! Decides by exit codes and conditions; the first rule that matches counts. Must not decide whether a limit is reached.
+//! Evaluates a Job's `podFailurePolicy` against a failed pod's exit codes and conditions. The first matching
+//! rule applies.
 
 use api::Object;
 use serde_json::Value;

@@ -1,7 +1,6 @@
-//! Whether a Job would replace a pod that is lost.
+//! Determines whether a Job would replace a lost pod.
 //!
-//! Decides from the two stored objects alone, by the rules of [`super::tally`] and [`super::outcome`]. Must not decide whether a pod
-//! is lost.
+//! Uses only the stored Job and pod, with the rules of [`super::tally`] and [`super::outcome`].
 
 use api::Object;
 use serde_json::Value;

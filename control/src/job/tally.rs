@@ -1,7 +1,7 @@
-//! A job's pods, sorted and counted.
+//! Classifies and counts a Job's pods.
 //!
-//! Decides which pods run, and counts each of the others once, in the step that removes its finalizer ([`super::tracking`]). A pod
-//! that is deleted, evicted or lost before it finishes has failed, whatever its exit code. Must not decide what follows from the counts.
+//! A finished pod is counted once, in the step that removes its finalizer ([`super::tracking`]). A pod that
+//! is deleted, evicted or lost before it finishes counts as failed, whatever its exit code.
 
 use api::Object;
 use jiff::Timestamp;

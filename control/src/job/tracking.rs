@@ -1,7 +1,6 @@
 //! The finalizer that keeps a Job's pod until it is counted.
 //!
-//! Decides which pods carry it and how it is removed. A pod's count and the removal of its finalizer are one transaction, so no pod
-//! is counted twice or missed. Must not decide what a pod counts as.
+//! The count and the removal of the finalizer are one transaction, so no pod is counted twice or missed.
 
 use api::kinds::Kind;
 use api::{Object, keys};

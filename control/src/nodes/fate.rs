@@ -1,6 +1,8 @@
-//! Whether a pod on an unreachable node is given up, and when. Every removal or replacement of such a pod passes through here.
+//! Decides whether and when a pod on an unreachable node is given up. Every removal or replacement of such a
+//! pod is decided here.
 //!
-//! Decides by the pod's tolerations, whether it could run elsewhere, and the node's fencing record. Must not write anything.
+//! The decision depends on the pod's tolerations, whether it could run elsewhere, and the node's fencing
+//! record.
 
 use api::Object;
 use jiff::{SignedDuration, Timestamp};

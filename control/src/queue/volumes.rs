@@ -1,6 +1,4 @@
-//! Whom claims, volumes and their classes concern.
-//!
-//! Decides by what they say of each other; must not look at what fits.
+//! Finds the objects to reconcile when a claim, volume or StorageClass changes.
 
 use super::{Queue, Work};
 use crate::index::{Known, World};

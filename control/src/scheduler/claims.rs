@@ -1,7 +1,7 @@
-//! Where a pod's claims let it run, and the volumes that they get together with its node.
+//! Volume-aware scheduling: restricts a pod to the nodes that have its data, and binds `WaitForFirstConsumer`
+//! claims together with the pod.
 //!
-//! Decides that a pod follows its data. What one pod of a pass binds holds for the next one of that pass, too. Must not bind a claim whose class
-//! does not wait for a pod.
+//! A binding made for one pod also applies to later pods in the same pass.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ impl<'a> Claims<'a> {
     /// Why they keep the pod from a node.
     pub fn refuse(&self, node: &NodeFacts<'_>) -> Option<String> {
         if !self.0.is_empty() && node.volumes.is_none() {
-            return Some("node(s) had an agent without volumes: upgrade it".into());
+            return Some("node(s) had an agent that does not support volumes: upgrade it".into());
         }
         let mut taken = BTreeSet::new();
         self.0.iter().find_map(|want| {
@@ -100,19 +100,19 @@ impl<'a> Claims<'a> {
         });
         let hint = |(claim, machine): (&str, &str)| {
             let why = match pass.by_name.get(machine).map(|at| (&pass.nodes[*at], &pass.loads[*at])) {
-                None => "which is not in this cluster any more: the pod starts if it joins again under that name with its disk; deleting the claim gives the data up".to_string(),
+                None => "which is no longer in the cluster: the pod starts if the node rejoins with the same name and disk; deleting the claim abandons the data".to_string(),
                 Some((node, _)) if !node.ready => {
-                    "which does not answer: the pod starts when that machine is back; deleting the claim gives its data up".into()
+                    "which is unreachable: the pod starts when the node is back; deleting the claim abandons the data".into()
                 }
                 Some((node, _)) if node.is_cordoned => {
-                    format!("which is cordoned: 'kubectl uncordon {machine}' lets the pod start there")
+                    format!("which is cordoned: run 'kubectl uncordon {machine}' to let the pod start there")
                 }
                 Some((node, load)) => {
                     let why = node.refuses(&pod.1.object).map_or_else(|| node.lacks(load, pod.2), |why| vec![why]);
-                    format!("which has no place for the pod ({}): it starts there when that changes", why.first()?)
+                    format!("which cannot run the pod ({}): the pod starts there when that changes", why.first()?)
                 }
             };
-            Some(format!("The data of persistentvolumeclaim \"{claim}\" lies on {machine}, {why}."))
+            Some(format!("The data of persistentvolumeclaim \"{claim}\" is on node {machine}, {why}."))
         };
         bound.filter_map(hint).collect()
     }
@@ -140,12 +140,12 @@ impl<'a> Want<'a> {
             return said("is being deleted");
         }
         if !is_for(claim, &pod.1.object, name) {
-            return said("was not made for this pod, whose ephemeral volume needs that name");
+            return said("was not created for this pod, whose ephemeral volume needs that name");
         }
         if claim.list("/spec/accessModes").iter().any(|mode| mode == "ReadWriteOncePod")
             && pass.has_user(key, pod.0)
         {
-            return said("is ReadWriteOncePod, and another pod uses it");
+            return said("is ReadWriteOncePod and is in use by another pod");
         }
         if let Some(bond) = pass.bonds.get(key) {
             return Ok(Want::Promised(Box::new(bond.clone())));
@@ -156,7 +156,7 @@ impl<'a> Want<'a> {
                 pass.cx.known(&ObjectKey::of("PersistentVolume", "", volume)).map(|known| &known.object);
             return match found.filter(|volume| matching::is_bound(volume, claim)) {
                 Some(volume) => Ok(Want::Bound { key, claim, volume }),
-                None => said(&format!("has no volume yet: it asks for \"{volume}\"")),
+                None => said(&format!("is not bound yet: it requests volume \"{volume}\"")),
             };
         }
         let class = Class::of(pass.cx.world, claim);

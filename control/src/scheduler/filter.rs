@@ -1,6 +1,5 @@
-//! Whether a pod can run on a node.
-//!
-//! Decides by readiness, cordon, taints, selector, required node affinity, ports and room. Must not compare nodes.
+//! Checks whether a pod can run on a node: readiness, cordon, taints, node selector, required node affinity,
+//! host ports and resources.
 
 use api::Object;
 use serde_json::{Map, Value, json};

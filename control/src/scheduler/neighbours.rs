@@ -1,7 +1,7 @@
-//! What a pod's place has to do with the pods that are there: affinity, anti-affinity, spread.
+//! Pod affinity, anti-affinity and topology spread constraints.
 //!
-//! Decides for one kind of pod, from counts by domain that are made once; pods without such rules, in a cluster without such pods,
-//! cost nothing. Must not judge a node by itself ([`super::filter`] does).
+//! Counts per topology domain are computed once for each group of equivalent pods, and not at all if no pod
+//! has such rules. Checks that concern only the node are in [`super::filter`].
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,5 @@
-//! Which of the nodes that fit is best.
-//!
-//! Decides by one sum of points, weighed as the plugins of Kubernetes' scheduler are by default; the same for the same facts. Must not decide
-//! whether a pod fits.
+//! Scores the nodes that passed the filter. The score is deterministic and uses the default weights of the
+//! Kubernetes scheduler's plugins.
 
 use super::filter::NodeFacts;
 use crate::index::Load;

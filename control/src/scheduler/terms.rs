@@ -1,6 +1,5 @@
-//! Which pods a rule about other pods means.
-//!
-//! Decides by namespace and labels, as Kubernetes reads `PodAffinityTerm` and `TopologySpreadConstraint`. Must not look at nodes.
+//! Matches pods by namespace and labels against a `PodAffinityTerm` or `TopologySpreadConstraint`, as
+//! Kubernetes does.
 
 use api::kinds::Kind;
 use api::selector::{LabelSelector, Requirement};

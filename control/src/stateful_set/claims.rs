@@ -1,6 +1,5 @@
-//! The claims of a StatefulSet's pods, from its `volumeClaimTemplates`.
-//!
-//! Decides their names and content, and by `persistentVolumeClaimRetentionPolicy` with whom they go. Must not bind them.
+//! Creates a StatefulSet's claims from its `volumeClaimTemplates`, and sets their owners according to
+//! `persistentVolumeClaimRetentionPolicy`.
 
 use api::Object;
 use api::kinds::Kind;

@@ -1,6 +1,7 @@
-//! In which order the pods of a StatefulSet come, go and are renewed.
+//! The order in which a StatefulSet's pods are created, deleted and updated.
 //!
-//! Decides by how each one is, without looking at objects. Never asks for a pod while the last one of its name is there.
+//! Works on a summary of each pod's state, and never creates a pod while the previous one of that name
+//! exists.
 
 /// How the pod of one ordinal is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

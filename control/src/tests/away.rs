@@ -1,4 +1,4 @@
-//! Machines whose agent is away: their pods go on for as long as they tolerate it.
+//! Tests that pods on a node with an unreachable agent stay for as long as they tolerate it.
 
 use api::duration::rfc3339;
 use serde_json::json;

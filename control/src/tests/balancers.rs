@@ -1,4 +1,4 @@
-//! Addresses of LoadBalancer services, and their holders.
+//! Tests the assignment of addresses and nodes to LoadBalancer Services.
 
 use api::balancer;
 use jiff::Timestamp;

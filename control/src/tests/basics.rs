@@ -1,4 +1,4 @@
-//! What every cluster and namespace has.
+//! Tests the default objects of a cluster and a namespace.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! A cluster of one replica in memory, with the controllers beside it; nodes do what the tests say.
+//! The test fixture: a single in-memory replica with the controllers, and nodes that the tests simulate.
 
 use std::collections::BTreeMap;
 

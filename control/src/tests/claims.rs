@@ -1,4 +1,4 @@
-//! Claims and volumes: who gets which, where pods go with them, and what stays.
+//! Tests the binding and retention of claims and volumes, and the scheduling of pods that use them.
 
 use api::Object;
 use serde_json::{Value, json};

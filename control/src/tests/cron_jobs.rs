@@ -1,4 +1,4 @@
-//! CronJobs. The cluster begins on a Friday at 08:00 UTC.
+//! Tests CronJobs. The simulated clock starts on a Friday at 08:00 UTC.
 
 use serde_json::{Value, json};
 

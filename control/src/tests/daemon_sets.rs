@@ -1,4 +1,4 @@
-//! DaemonSets: one pod for each machine that fits.
+//! Tests that a DaemonSet runs one pod on each eligible node.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! PodDisruptionBudgets.
+//! Tests PodDisruptionBudgets.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Who serves a service.
+//! Tests the endpoints of Services.
 
 use api::Object;
 use raft_store::{Key, Op, Transaction};

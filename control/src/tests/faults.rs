@@ -1,4 +1,4 @@
-//! Dead nodes, slow and refused writes, deposed leaders: never a surplus pod.
+//! Tests that dead nodes, slow or rejected writes and leader changes never cause an extra pod.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! How long planning takes. Run with `--no-capture` to see the figures; the bounds are loose, for a debug build.
+//! Measures planning time. Run with `--no-capture` to see the figures; the limits are loose enough for a
+//! debug build.
 
 use std::time::Duration;
 

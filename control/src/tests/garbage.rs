@@ -1,4 +1,4 @@
-//! Owned objects, finalizers, namespaces, old events.
+//! Tests garbage collection, finalizers, namespace deletion and event expiry.
 
 use serde_json::json;
 

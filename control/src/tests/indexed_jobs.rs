@@ -1,4 +1,4 @@
-//! Jobs with an index for each success, and the policies for failures and success.
+//! Tests Indexed Jobs, and the failure and success policies.
 
 use api::Object;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Jobs count every pod exactly once, whatever deletes it and whenever.
+//! Tests that a Job counts every pod exactly once, however and whenever the pod is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Jobs.
+//! Tests Jobs.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The scheduler, where a pod's place depends on other pods and on preferences.
+//! Tests scheduling with pod affinity, topology spread and preferences.
 
 use std::collections::BTreeMap;
 

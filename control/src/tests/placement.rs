@@ -1,4 +1,4 @@
-//! The scheduler: filters, explanations, spread.
+//! Tests the scheduler's filters, failure messages and spreading.
 
 use api::Object;
 use serde_json::{Value, json};

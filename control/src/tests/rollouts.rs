@@ -1,4 +1,4 @@
-//! Rolling updates, rollbacks, pauses.
+//! Tests rolling updates, rollbacks and paused Deployments.
 
 use serde_json::json;
 

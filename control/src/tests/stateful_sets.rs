@@ -1,4 +1,4 @@
-//! StatefulSets: names, order, updates, claims.
+//! Tests the names, ordering, updates and claims of StatefulSets.
 
 use api::Object;
 use serde_json::{Value, json};

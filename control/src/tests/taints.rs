@@ -1,4 +1,4 @@
-//! Taints `NoExecute`.
+//! Tests `NoExecute` taints.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Which pods of an unreachable node are replaced, and when.
+//! Tests which pods of an unreachable node are replaced, and when.
 
 use api::Object;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Much at once: bounded steps, and a turn for everybody.
+//! Tests large workloads: steps are bounded in size, and no object is starved.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Deployments and ReplicaSets make and remove pods.
+//! Tests that Deployments and ReplicaSets create and delete pods.
 
 use serde_json::json;
 

@@ -1,7 +1,6 @@
-//! The anonymous volumes of a container that is rescheduled.
+//! Gives a rescheduled container new anonymous volumes, because the old ones are on its previous node.
 //!
-//! Decides that it gets new ones, because the old ones are on the node that it leaves. Must not delete those: they keep their
-//! data until someone prunes them.
+//! The old volumes keep their data until they are pruned.
 
 use api::{Object, containers};
 use serde_json::json;

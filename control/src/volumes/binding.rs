@@ -1,6 +1,4 @@
-//! A claim and its volume as they are written, always both.
-//!
-//! Decides what each says of the other, and the directory of a volume that is made. Must not decide who gets which.
+//! Binds a claim to a volume, always writing both, and chooses the directory of a newly provisioned volume.
 
 use api::Object;
 use api::duration::rfc3339;

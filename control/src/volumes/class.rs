@@ -1,6 +1,5 @@
-//! What a claim's StorageClass means for it.
-//!
-//! Decides which class counts where a claim names none, and that every cluster has `local-path`. Must not look at nodes.
+//! Resolves a claim's StorageClass, including the default class, and creates the `local-path` class in every
+//! cluster.
 
 use api::Object;
 use api::tables::storage::IS_DEFAULT;
@@ -71,7 +70,7 @@ impl<'a> Class<'a> {
             }
             () if !self.is_ours() => {
                 let text = format!(
-                    "nothing here makes volumes for {}: create a PersistentVolume of class {}",
+                    "no provisioner is available for {}: create a PersistentVolume of class {}",
                     self.provisioner(),
                     self.name
                 );
@@ -80,7 +79,8 @@ impl<'a> Class<'a> {
             () if !selector.is_null() => Some((
                 true,
                 failed,
-                "claim Selector is not supported: it chooses among volumes that are there".into(),
+                "claim Selector is not supported for provisioning: it only selects among existing volumes"
+                    .into(),
             )),
             () => None,
         }

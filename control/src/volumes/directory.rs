@@ -1,6 +1,5 @@
-//! The directories of volumes that this cluster makes: what controllers and the agents of their machines both go by.
-//!
-//! Decides which directory is ours to remove. Must not touch one.
+//! The directories of provisioned volumes. The controllers and the agents share these rules for which
+//! directories skein may remove.
 
 use api::Object;
 use serde_json::Value;

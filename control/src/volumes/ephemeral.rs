@@ -1,6 +1,6 @@
-//! Claims that are made for a single pod, from the template in its `ephemeral` volume.
+//! Creates the claim for a pod's `ephemeral` volume. The pod owns the claim, so both are deleted together.
 //!
-//! Decides that such a claim belongs to its pod and goes with it. Must not take a claim of that name that somebody else has made.
+//! An existing claim of that name is never adopted.
 
 use api::Object;
 use serde_json::json;

@@ -1,6 +1,5 @@
-//! Which volume a claim may have.
-//!
-//! Decides by class, size, access modes, labels and by what each says of the other, as Kubernetes does. Must not look at nodes.
+//! Matches claims to volumes by class, size, access modes, labels and their references to each other, as
+//! Kubernetes does.
 
 use api::Object;
 use api::quantity::Quantity;

@@ -1,6 +1,5 @@
-//! Machines for volumes of claims that do not wait for a pod.
-//!
-//! Decides for the machine that has fewest volumes of those that take pods. Must not decide for a claim whose pod the scheduler places.
+//! Chooses the node for a volume that is bound immediately, without waiting for a pod: the schedulable node
+//! with the fewest volumes.
 
 use std::collections::BTreeMap;
 

@@ -134,7 +134,7 @@ fn a_pod_whose_data_cannot_be_had_says_where_it_lies_and_what_helps() {
     bed.create("Pod", pod("p", &["data"]));
     bed.settle();
     let said = format!(
-        "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were not ready. The data of persistentvolumeclaim \"data\" lies on {home}, which does not answer: the pod starts when that machine is back; deleting the claim gives its data up."
+        "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were not ready. The data of persistentvolumeclaim \"data\" is on node {home}, which is unreachable: the pod starts when the node is back; deleting the claim abandons the data."
     );
     assert_eq!((why(&bed, "p"), node(&bed, "p")), (said, String::new()));
     bed.change("Node", &home, |node| {
@@ -143,8 +143,9 @@ fn a_pod_whose_data_cannot_be_had_says_where_it_lies_and_what_helps() {
     });
     bed.settle();
     assert!(
-        why(&bed, "p")
-            .ends_with(&format!("which is cordoned: 'kubectl uncordon {home}' lets the pod start there."))
+        why(&bed, "p").ends_with(&format!(
+            "which is cordoned: run 'kubectl uncordon {home}' to let the pod start there."
+        ))
     );
     bed.change("Node", &home, |node| node.set(&["spec", "unschedulable"], json!(false)));
     bed.settle();
@@ -342,7 +343,7 @@ fn one_pod_at_a_time_uses_a_claim_that_says_so() {
     }
     bed.settle();
     let [first, second] = if node(&bed, "p").is_empty() { ["q", "p"] } else { ["p", "q"] };
-    assert!(why(&bed, second).contains("is ReadWriteOncePod, and another pod uses it"));
+    assert!(why(&bed, second).contains("is ReadWriteOncePod and is in use by another pod"));
     let user = bed.get("Pod", first).unwrap();
     bed.remove(&user);
     bed.settle();

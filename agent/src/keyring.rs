@@ -1,7 +1,8 @@
-//! The keyring: one replicated object that holds the cluster's secrets, sealed to each voter and to a recovery key.
+//! The keyring: a replicated object that holds the cluster's secret keys, sealed (encrypted) to each voter
+//! and to a recovery key. See docs/formats/keyring.md.
 //!
-//! Decides its form and who can open it (docs/formats/keyring.md). So log, snapshots, backups and the disk of a machine that does not
-//! vote show no secret. Who must hold a wrap is decided by [`holders`]; the leader's part that writes is [`keeper`].
+//! The log, snapshots, backups and the disks of non-voters therefore reveal no secrets. [`holders`] decides
+//! which nodes it is sealed to, and [`keeper`] writes it on the leader.
 
 pub(crate) mod credential;
 pub(crate) mod data_keys;
@@ -66,21 +67,19 @@ struct Wrap {
 pub enum OpenError {
     #[error("the store has no keyring yet")]
     Absent,
-    #[error("the keyring is not sealed to this machine")]
+    #[error("the keyring is not sealed to this node")]
     NotHeld,
-    #[error(
-        "the keyring does not open with this key: it is another cluster's key, or the keyring was changed"
-    )]
+    #[error("this key does not open the keyring: it belongs to another cluster, or the keyring was modified")]
     Sealed,
-    #[error("the keyring has version {0}: this program is too old for it")]
+    #[error("the keyring has version {0}, which this binary is too old to read")]
     Newer(u32),
-    #[error("there is no recovery key")]
+    #[error("the keyring has no recovery key")]
     NoRecovery,
 }
 
 /// The keyring cannot be sealed.
 #[derive(Debug, thiserror::Error)]
-#[error("the sealing key of member {0} is none")]
+#[error("the sealing key of node {0} is invalid")]
 pub struct SealError(NodeId);
 
 impl Ring {
@@ -179,7 +178,7 @@ pub fn own_key(data: &Path) -> Result<SealKey, IdentityError> {
         Ok(text) => match public_of_text(text.trim()) {
             Some(bytes) => Ok(SealKey::from_bytes(bytes)),
             None => {
-                let cause = std::io::Error::new(std::io::ErrorKind::InvalidData, "this is no sealing key");
+                let cause = std::io::Error::new(std::io::ErrorKind::InvalidData, "invalid sealing key");
                 Err(IdentityError::File { path, cause })
             }
         },

@@ -1,6 +1,7 @@
-//! This machine's certificate and key as TLS uses them, with a new certificate whenever there is one.
+//! This node's TLS certificate and key. Servers and clients fetch them at each handshake, so a renewed
+//! certificate takes effect immediately.
 //!
-//! Decides that a certificate is taken only for the key that is here. Running servers and clients ask for it at each handshake.
+//! A certificate is accepted only if it matches the node's key.
 
 use std::sync::{Arc, PoisonError, RwLock};
 

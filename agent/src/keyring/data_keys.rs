@@ -1,7 +1,7 @@
-//! The data keys of Secrets, for a machine that has to read or write one.
+//! Obtains the data keys that encrypt Secrets: from the keyring if it is sealed to this node, otherwise from
+//! a node that can open it.
 //!
-//! Decides where it gets them: out of the keyring if that is sealed to it, else from a machine to which it is. They are held in memory by
-//! whoever works with them, and wiped with the last of these (docs/decisions/0206).
+//! The keys are held only in memory, and wiped when their last user drops them (docs/decisions/0206).
 
 use std::sync::Arc;
 
@@ -41,9 +41,9 @@ impl DataKeys {
 pub enum DataKeyError {
     #[error("the cluster's keyring cannot be opened: {0}; see 'skein cluster status'")]
     Keyring(#[from] OpenError),
-    #[error("Secrets can be used once every machine of the cluster runs this release")]
+    #[error("Secrets are unavailable until every node is upgraded to this release")]
     Older,
-    #[error("no machine that can open the cluster's keyring answers; see 'skein cluster status'")]
+    #[error("no node that can open the cluster's keyring is reachable; see 'skein cluster status'")]
     Unreachable,
 }
 

@@ -1,7 +1,7 @@
-//! Who must hold a wrap of the keyring, and when the Secrets' data key is made anew.
+//! Decides which nodes the keyring is sealed to, and when the data key for Secrets is rotated.
 //!
-//! Decides from what the leader sees: voters hold, a machine that is to vote holds before, who votes no longer loses its wrap, and then
-//! a new data key is due. It must not touch keys.
+//! Voters hold a wrapped key, and a node gets one before it is promoted. A demoted node loses it, which
+//! triggers a rotation. This module handles no key material.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
-//! The leader's hand on the keyring: puts it into the store, seals it to whom the core says, takes a new recovery key.
+//! The leader's keyring driver: stores the keyring, seals it to the nodes that [`super::holders`] selects,
+//! and replaces the recovery key.
 //!
-//! Decides nothing: [`super::holders`] does. Each write carries the leader's epoch and the revision that was read, and nothing unsealed
-//! leaves this process.
+//! Each write carries the leader's epoch and the revision that was read. Nothing unsealed leaves this
+//! process.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,7 +31,7 @@ pub enum KeepError {
     Seal(#[from] SealError),
     #[error("the keyring could not be written: {0}")]
     Write(#[from] TransactError),
-    #[error("no keyring is in the store, and this machine has none to put there")]
+    #[error("the store has no keyring, and this node has none to write")]
     Nothing,
 }
 
@@ -113,7 +114,7 @@ impl Keeper {
             secrets.rotate(fresh(), &generations_in_use(view));
         }
         write(cluster, epoch, Some(view), &secrets, &to, ring.recovery()).await?;
-        info!(holders = to.len(), new_data_key, generation = secrets.generation(), "keyring sealed anew");
+        info!(holders = to.len(), new_data_key, generation = secrets.generation(), "keyring resealed");
         // What was written is looked at in the next state.
         Ok(coming.is_empty())
     }
@@ -164,7 +165,7 @@ async fn adopt(cluster: &MemberContext, epoch: Epoch) -> Result<(), KeepError> {
     let first = std::fs::read(directory.join(FIRST)).ok();
     if let Some(ring) = first.and_then(|text| serde_json::from_slice::<Ring>(&text).ok()) {
         put(cluster, epoch, None, &ring).await?;
-        info!("keyring put into the store");
+        info!("keyring written to the store");
         return Ok(());
     }
     let Ok(ca_key) = std::fs::read_to_string(directory.join(OLD_CA_KEY)) else {
@@ -172,7 +173,7 @@ async fn adopt(cluster: &MemberContext, epoch: Epoch) -> Result<(), KeepError> {
     };
     let to = Keys::from([(cluster.me(), cluster.seal_key.public())]);
     write(cluster, epoch, None, &Secrets::new(ca_key, fresh()), &to, None).await?;
-    info!("the CA's key moved from its file into the keyring");
+    info!("moved the CA key from its file into the keyring");
     Ok(())
 }
 
@@ -203,7 +204,7 @@ pub async fn publish(cluster: Arc<MemberContext>) {
             let outcome = say_key(&cluster, &view).await;
             said = outcome.is_ok();
             if let Err(error) = outcome {
-                tracing::debug!(%error, "this machine's sealing key is not on the member list yet");
+                tracing::debug!(%error, "this node's sealing key is not on the member list yet");
             }
         }
         // Without a change it is tried again.
@@ -262,7 +263,7 @@ pub async fn unlock(cluster: &MemberContext, epoch: Epoch, key: &SealKey) -> Res
 /// Who holds a wrap and should not, or should and does not, for `cluster status`. `name` names a member.
 pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String) -> Option<String> {
     let Some(ring) = Ring::in_view(view) else {
-        return Some("there is no keyring: no machine can join, no certificate is renewed".into());
+        return Some("there is no keyring: nodes cannot join and certificates cannot be renewed".into());
     };
     let members = view.members();
     let voters: BTreeSet<NodeId> = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
@@ -270,16 +271,17 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
     let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(", ");
     match () {
         () if leader.is_some_and(|leader| !held.contains(&leader)) => Some(format!(
-            "the leader cannot open the keyring (sealed to: {}): no machine can join, no certificate is renewed. On the leader: \
-             'skein cluster unlock --recovery-key FILE'. If that key is lost, begin a new cluster from 'skein cluster backup' with 'skein cluster restore', \
-             before the certificates end, in some days",
+            "the leader cannot open the keyring (sealed to: {}): nodes cannot join and certificates cannot \
+             be renewed. On the leader, run 'skein cluster unlock --recovery-key FILE'. If the recovery key \
+             is lost, move to a new cluster with 'skein cluster backup' and 'skein cluster restore' before \
+             the certificates expire in a few days",
             list(&held)
         )),
         () if held != voters => {
-            Some(format!("the keyring is sealed to {}; voters are {}", list(&held), list(&voters)))
+            Some(format!("the keyring is sealed to {}, but the voters are {}", list(&held), list(&voters)))
         }
         () if ring.recovery().is_none() => {
-            Some("the keyring has no recovery key: 'skein cluster recovery-key' makes one".into())
+            Some("the keyring has no recovery key: create one with 'skein cluster recovery-key'".into())
         }
         () => None,
     }

@@ -1,6 +1,6 @@
-//! Keys and certificates: the cluster's CA, members, the admin, join tokens.
+//! Generates keys, certificates (CA, node and administrator) and join tokens.
 //!
-//! Decides what a certificate says. It must not decide who is a member: the replicated list does.
+//! Membership is determined by the replicated member list, not by certificates.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -26,9 +26,9 @@ pub const BACKDATED_S: i64 = DAY_S;
 /// Making or reading a key or certificate failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    #[error("making a key or certificate failed: {0}")]
+    #[error("cannot generate a key or certificate: {0}")]
     Make(#[from] rcgen::Error),
-    #[error("a certificate cannot be read: {0}")]
+    #[error("cannot parse a certificate: {0}")]
     Read(String),
 }
 
@@ -231,7 +231,7 @@ pub struct Token {
 /// The text is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a join token: it should read skein1.<64 hex digits>.<secret>; print a new one with 'skein token create' on a member"
+    "invalid join token: expected skein1.<64 hex digits>.<secret>; create a new one with 'skein token create' on a cluster node"
 )]
 pub struct TokenError;
 

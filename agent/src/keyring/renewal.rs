@@ -1,7 +1,8 @@
-//! Renews this machine's certificate before it ends, for the sake of everybody who looks at dates.
+//! Renews this node's certificate when [`super::signing::renew_in`] says so, or immediately if it lacks the
+//! node's name or address.
 //!
-//! Decides when by [`super::signing::renew_in`], and at once for a name or an address that it lacks. Between members the listed key counts, so that one whose certificate has expired still
-//! reaches the leader and gets a new one.
+//! Only clients check expiry dates. Nodes authenticate each other by key, so one with an expired certificate
+//! can still reach the leader and renew it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,14 +39,14 @@ pub async fn run(cluster: Arc<MemberContext>) {
         match renew(&cluster).await {
             Ok(()) if due_in(&cluster).is_zero() => {
                 warn!(
-                    "the leader's clock differs from this machine's: by this one the new certificate is to be renewed already; set the clocks"
+                    "the leader's clock differs from this node's, so the new certificate is already due for renewal: synchronize the clocks"
                 );
                 tokio::time::sleep(pause).await;
                 pause = LOOK.min(2 * pause);
             }
             Ok(()) => info!("certificate renewed"),
             Err(error) => {
-                warn!(%error, "the certificate could not be renewed yet");
+                warn!(%error, "certificate renewal failed; will retry");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -87,7 +88,7 @@ async fn renew(cluster: &MemberContext) -> Result<(), String> {
     let certificate = match signing::ask(cluster, wish).await {
         Response::Certificate(certificate) => certificate,
         Response::Refused(why) => return Err(why),
-        _ => return Err("the leader's answer makes no sense".into()),
+        _ => return Err("invalid response from the leader".into()),
     };
     let new = pki::certificate_der(&certificate)
         .and_then(|der| pki::validity(&der))

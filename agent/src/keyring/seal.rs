@@ -1,7 +1,8 @@
-//! Sealing bytes to one machine's long-lived key: X25519, HKDF-SHA256, ChaCha20-Poly1305 (docs/formats/keyring.md).
+//! Encrypts data to a node's long-lived key with X25519, HKDF-SHA256 and ChaCha20-Poly1305
+//! (docs/formats/keyring.md).
 //!
-//! Decides the bytes. Randomness is handed in: each sealing needs a fresh ephemeral key, and that alone makes the fixed nonce safe.
-//! It must not know what is sealed.
+//! The caller provides the randomness. Every call needs a fresh ephemeral key: the fixed nonce is safe only
+//! then.
 
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};

@@ -1,6 +1,7 @@
-//! What the keyring keeps, opened: the CA's key, the keys of Secrets by generation, room for the service accounts' key.
+//! The decrypted contents of the keyring (the CA key, each generation of data keys, and a slot for the
+//! service account key), and the encryption of Secrets.
 //!
-//! Decides how a Secret's bytes are encrypted. In memory only, wiped when dropped; it must never be written, logged or sent unsealed.
+//! The contents are wiped on drop, and must never be stored, logged or sent unsealed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,11 +39,11 @@ pub struct Secrets {
 /// An encrypted Secret cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    #[error("these bytes are no encrypted Secret of this version")]
+    #[error("the data is not an encrypted Secret in a supported format")]
     Form,
-    #[error("it is encrypted with data key {0}, which the keyring does not have")]
+    #[error("the Secret is encrypted with data key {0}, which is not in the keyring")]
     Generation(u64),
-    #[error("it was changed, or belongs to another object")]
+    #[error("the encrypted data was modified or belongs to another object")]
     Damaged,
 }
 

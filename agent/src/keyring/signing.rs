@@ -1,8 +1,9 @@
-//! What only the leader does with the CA's key: let machines in, renew certificates, sign the administrator's.
+//! The leader's use of the CA key: it signs certificates for a joining node with a valid token, for a
+//! member's listed key, and for the administrator.
 //!
-//! Decides who is signed what: a machine that joins with a valid token, a member for the key that it is listed with, and the one
-//! administrator for root on a member. That a member asks for its own root is taken on trust: it is root's program there
-//! (docs/decisions/0206). The CA's key is opened for one signature and wiped.
+//! Only root on a node may request the administrator's certificate. The leader trusts that node's agent to
+//! check this, because the agent runs as root (docs/decisions/0206). The CA key is decrypted for each
+//! signature and then wiped.
 
 use std::time::Duration;
 
@@ -26,11 +27,11 @@ pub const ADMINS: &str = "system:masters";
 pub enum SignError {
     #[error("the cluster's CA key cannot be opened: {0}; see 'skein cluster status'")]
     Open(#[from] OpenError),
-    #[error("the key in the keyring is not the CA's: somebody has changed the keyring")]
+    #[error("the key in the keyring is not the CA key: the keyring was modified")]
     Foreign,
     #[error("{0}")]
     Pki(#[from] pki::PkiError),
-    #[error("a member's certificate is renewed for its own listed key, name and address only")]
+    #[error("a node's certificate can be renewed only for its own key, name and address on the member list")]
     NotItsOwn,
     #[error("certificates are signed for {ADMIN} only")]
     NotTheAdmin,
@@ -50,9 +51,9 @@ pub fn authority(cluster: &MemberContext) -> Result<Authority, SignError> {
 pub async fn ask(cluster: &MemberContext, wish: Request) -> Response {
     let none = match wish {
         Request::SetRecovery { .. } => {
-            "no leader answered in time: see 'skein cluster status', and do this again, for the recovery key from before may not count any more"
+            "timed out waiting for a leader: check 'skein cluster status' and run the command again, because the previous recovery key may no longer be valid"
         }
-        _ => "no leader answered in time: see 'skein cluster status'",
+        _ => "timed out waiting for a leader: see 'skein cluster status'",
     };
     tokio::time::timeout(timing::LEADER_ANSWER, ask_until_answered(cluster, &wish))
         .await
@@ -92,7 +93,7 @@ pub async fn answer(cluster: &MemberContext, from: NodeId, wish: Request) -> Res
             renewed(cluster, from, signing_request, &name, &address)
         }
         Request::SetRecovery { public } => return set_recovery(cluster, epoch, &public).await,
-        _ => return Response::Refused("this is not the leader's to answer".into()),
+        _ => return Response::Refused("the leader does not handle this type of request".into()),
     };
     answered.unwrap_or_else(|error| Response::Refused(error.to_string()))
 }
@@ -151,7 +152,7 @@ fn renewed(
 }
 
 async fn set_recovery(cluster: &MemberContext, epoch: Epoch, public: &str) -> Response {
-    let Some(public) = public_of_text(public) else { return Response::Refused("not a public key".into()) };
+    let Some(public) = public_of_text(public) else { return Response::Refused("invalid public key".into()) };
     match keeper::set_recovery(cluster, epoch, public).await {
         Ok(()) => Response::Done,
         // It may have been written, by this try or by one before, and the asker alone has the key: it goes on until it knows.
@@ -166,7 +167,7 @@ pub async fn admin(cluster: &MemberContext) -> Result<Credential, String> {
     match ask(cluster, wish).await {
         Response::Signed { certificate, key } => Ok(Credential { certificate, key }),
         Response::Refused(why) => Err(why),
-        _ => Err("the leader's answer makes no sense".into()),
+        _ => Err("invalid response from the leader".into()),
     }
 }
 

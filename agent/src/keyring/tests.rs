@@ -1,4 +1,4 @@
-//! The keyring as a whole: who opens it, what its bytes show.
+//! Tests who can open the keyring, and that its stored form reveals no secrets.
 
 use super::*;
 

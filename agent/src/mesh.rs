@@ -1,7 +1,8 @@
-//! The mesh: QUIC between members; per pair that talks one connection for control, one for bulk, one for raft's messages.
+//! The mesh: QUIC between nodes, with separate connections for control messages, bulk data and Raft.
 //!
-//! Decides who may talk (the member list, by public key) and over which connection. It must not interpret what is said:
-//! gossip, raft and requests are handed on with the proven sender. QUIC runs on two threads (`mesh/thread.rs`) that share one port (`mesh/port.rs`).
+//! Peers are authenticated by their public key on the member list. Gossip, Raft messages and requests are
+//! passed on uninterpreted, with the authenticated sender. QUIC runs on two threads (`mesh/thread.rs`) that
+//! share one port (`mesh/port.rs`).
 
 pub(crate) mod connection;
 pub mod join;
@@ -108,12 +109,12 @@ pub enum Incoming {
 pub enum MeshError {
     #[error("{0} is not a member of this cluster")]
     NotAMember(NodeId),
-    #[error("no answer from {name} at {address}: {why}")]
+    #[error("no response from {name} at {address}: {why}")]
     Unreachable { name: String, address: SocketAddr, why: String },
-    #[error("the connection to {name} broke: {why}")]
+    #[error("lost the connection to {name}: {why}")]
     Broken { name: String, why: String },
     #[error(
-        "cannot listen on {address} (UDP): {cause}; is another agent running, or the port taken? 'ss -lunp' shows who has it: end that, and this works"
+        "cannot listen on {address} (UDP): {cause}; another agent or program may be using the port: find it with 'ss -lunp' and stop it"
     )]
     Listen { address: SocketAddr, cause: std::io::Error },
     #[error("setting up TLS failed: {0}")]
@@ -205,7 +206,7 @@ impl Mesh {
             let endpoint = mesh.lane(half).endpoint.clone();
             mesh.spawn_on(half, connection::accept_all(mesh.clone(), half, endpoint));
         }
-        info!(%address, "mesh listens");
+        info!(%address, "mesh is listening");
         Ok(mesh)
     }
 
@@ -315,7 +316,7 @@ impl Mesh {
         };
         match tokio::time::timeout(time, work).await {
             Ok(answer) => answer,
-            Err(_) => Err(self.broken(to, "no answer in time".into())),
+            Err(_) => Err(self.broken(to, "request timed out".into())),
         }
     }
 

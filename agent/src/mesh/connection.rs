@@ -1,6 +1,6 @@
-//! Connections: dialling, accepting, reading what comes in, and the queues of raft messages.
+//! Dials, accepts and reads mesh connections, and queues Raft messages.
 //!
-//! Decides nothing about messages; a connection that does not prove a listed key reaches nobody.
+//! Only messages from a peer with a key on the member list are delivered.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -61,8 +61,8 @@ fn canonical(address: SocketAddr) -> SocketAddr {
 async fn accept(mesh: Mesh, handshake: Handshake, permit: OwnedSemaphorePermit) {
     let connection = match tokio::time::timeout(timing::STRANGER, handshake).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return debug!(%error, "a handshake failed"),
-        Err(_) => return debug!("a handshake took too long"),
+        Ok(Err(error)) => return debug!(%error, "mesh handshake failed"),
+        Err(_) => return debug!("mesh handshake timed out"),
     };
     let class = match protocol(&connection).as_deref() {
         Some(tls::JOIN) => return super::join::serve(mesh, connection, permit).await,
@@ -85,7 +85,7 @@ async fn accept(mesh: Mesh, handshake: Handshake, permit: OwnedSemaphorePermit) 
 
 /// Dials a member and starts reading from it; the error says why it could not be reached.
 pub async fn dial(mesh: &Mesh, to: NodeId, class: Class) -> Result<Connection, String> {
-    let member = mesh.0.roster.get(to).ok_or("it is not a member of this cluster")?;
+    let member = mesh.0.roster.get(to).ok_or("the peer is not a member of this cluster")?;
     let config = mesh.0.client.get(&class).cloned().ok_or("no client configuration")?;
     let dialling = mesh.connect(class, config, member.address).map_err(|error| error.to_string())?;
     let connection = match tokio::time::timeout(timing::DIAL_TIMEOUT, dialling).await {
@@ -95,7 +95,7 @@ pub async fn dial(mesh: &Mesh, to: NodeId, class: Class) -> Result<Connection, S
     };
     if peer(mesh, &connection) != Some(to) {
         connection.close(VarInt::from_u32(1), b"another member answered");
-        return Err("another member answered at this address".into());
+        return Err("a different node responded at this address".into());
     }
     let link = mesh.0.links.add((to, class), mesh.me(), connection.clone(), clock::millis());
     mesh.spawn_on(class.half(), serve(mesh.clone(), link, (to, class)));
@@ -128,10 +128,10 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
                 Ok((send, receive)) => { mesh.spawn(read_request(mesh.clone(), pair.0, send, receive)); }
                 Err(error) => break ended(&mesh, &error),
             },
-            () = drained => break "another connection is used".into(),
+            () = drained => break "superseded by another connection".into(),
         }
     };
-    debug!(from = %pair.0, why = %error, "connection ended");
+    debug!(from = %pair.0, why = %error, "mesh connection closed");
     mesh.0.links.ended(pair, &connection);
 }
 
@@ -139,14 +139,15 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
 fn ended(mesh: &Mesh, why: &ConnectionError) -> String {
     if mesh.0.refusals.ended(why, clock::millis()) {
         error!(
-            "the other members refuse this machine's key. If 'skein cluster status' shows no leader here, it has been removed from the cluster: 'skein node reset' \
-             makes it a stranger that can join again. If it shows one, those that refuse were off when this machine joined: they learn of it from \
-             others, and if there are none, they are the ones to be reset"
+            "other nodes reject this node's key. If 'skein cluster status' shows no leader here, this node \
+             was removed from the cluster: run 'skein node reset' and join again. If it shows a leader, the \
+             rejecting nodes were down when this node joined: they will learn about it from other nodes, \
+             and must be reset if there are none"
         );
     }
     match why {
         ConnectionError::ConnectionClosed(close) if close.error_code == tls::no_such_protocol() => {
-            format!("it is in another cluster epoch, or its binary speaks another protocol ({why})")
+            format!("the peer is in another cluster epoch, or its binary uses another protocol ({why})")
         }
         why => why.to_string(),
     }
@@ -170,7 +171,7 @@ async fn take_datagram(mesh: &Mesh, connection: &Connection, from: NodeId, bytes
         Ok(Datagram::DiskFull(full)) => {
             let _ = mesh.0.incoming.send(Incoming::DiskFull { from, full }).await;
         }
-        Err(error) => debug!(%from, %error, "datagram refused"),
+        Err(error) => debug!(%from, %error, "datagram rejected"),
     }
 }
 
@@ -189,7 +190,7 @@ async fn read_request(mesh: Mesh, from: NodeId, send: SendStream, mut receive: R
         Ok(request) => {
             let _ = mesh.0.incoming.send(Incoming::Request { from, request, send, receive }).await;
         }
-        Err(error) => debug!(%from, %error, "request refused"),
+        Err(error) => debug!(%from, %error, "request rejected"),
     }
 }
 
@@ -242,7 +243,7 @@ async fn send_next(
         biased;
         written = stream.write_chunk(frames.into()) => written.map_err(|error| error.to_string())?,
         // The other end has begun anew, and nobody reads on the old connection: it is not waited for until that is noticed.
-        () = replaced(mesh, to, id) => return Err("another connection has taken its place".into()),
+        () = replaced(mesh, to, id) => return Err("the connection was replaced by a newer one".into()),
     }
     *open = Some((id, stream));
     Ok(())
@@ -267,11 +268,11 @@ async fn send_whole(mesh: &Mesh, to: NodeId, bytes: &[u8]) -> Result<(), String>
         stream.finish().map_err(|error| error.to_string())?;
         match stream.stopped().await {
             Ok(None) => Ok(()),
-            Ok(Some(code)) => Err(format!("refused by the other end ({code})")),
+            Ok(Some(code)) => Err(format!("rejected by the peer ({code})")),
             Err(error) => Err(error.to_string()),
         }
     };
-    tokio::time::timeout(timing::SNAPSHOT_TRANSFER, work).await.unwrap_or_else(|_| Err("too slow".into()))
+    tokio::time::timeout(timing::SNAPSHOT_TRANSFER, work).await.unwrap_or_else(|_| Err("timed out".into()))
 }
 
 pub(super) fn protocol(connection: &Connection) -> Option<Vec<u8>> {

@@ -1,6 +1,7 @@
-//! Joining over the mesh's port: the side that asks and the hand-over of the question on the side that answers.
+//! The transport of join requests over the mesh port, on both sides. [`crate::members::join`] decides who may
+//! join.
 //!
-//! Decides nothing about who may join; [`crate::members::join`] does. Nothing is sent before the CA was checked by its hash.
+//! The joining node sends nothing until it has verified the CA by its hash.
 
 use std::net::SocketAddr;
 
@@ -16,13 +17,13 @@ use crate::timing;
 /// Asking to join failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error("no answer from {address} within 5 s: {}", advice(*address))]
+    #[error("no response from {address} within 5 s: {}", advice(*address))]
     Unreachable { address: SocketAddr },
-    #[error("the machine at {address} was not accepted: {why}; check that the token is of this cluster")]
+    #[error("cannot verify the node at {address}: {why}; check that the token belongs to that cluster")]
     Untrusted { address: SocketAddr, why: String },
     #[error("{0}")]
     Refused(String),
-    #[error("joining through {address} broke off: {why}; try again")]
+    #[error("joining through {address} was interrupted: {why}; try again")]
     Broken { address: SocketAddr, why: String },
 }
 
@@ -30,10 +31,10 @@ pub enum JoinError {
 pub(crate) fn advice(address: SocketAddr) -> String {
     match address.port() {
         port @ crate::start::config::API_PORT => {
-            format!("{port} is the API's port: write {} alone", address.ip())
+            format!("{port} is the API port: use {} without a port", address.ip())
         }
         port => format!(
-            "check the address, that an agent runs there, and that UDP port {port} is open ('skein doctor' there)"
+            "check the address, that an agent is running there, and that UDP port {port} is open (run 'skein doctor' there)"
         ),
     }
 }
@@ -63,7 +64,7 @@ pub async fn ask(
     wire::write_frame(&mut send, request).await.map_err(|error| broken(error.to_string()))?;
     let answer = match tokio::time::timeout(timing::JOIN_ANSWER, wire::read_frame(&mut receive)).await {
         Ok(answer) => answer.map_err(|error| broken(error.to_string()))?,
-        Err(_) => return Err(broken("no answer in time".into())),
+        Err(_) => return Err(broken("request timed out".into())),
     };
     opened.close(0u32.into(), b"done");
     endpoint.wait_idle().await;

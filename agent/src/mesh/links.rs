@@ -1,8 +1,8 @@
-//! The open connections: which of a pair's is used, who may dial, and what becomes of a surplus one.
+//! Tracks the open connections, and chooses which one to use for each peer.
 //!
-//! Decides by age and dialler, the same way on both ends, so that two machines that dial each other at once agree on one
-//! connection. A surplus one takes no new work and is let go once nothing comes in on it; what is under way on it ends in
-//! peace. It must not dial or read.
+//! Both ends choose by the connection's age and by who dialled, so two nodes that dial each other at once
+//! agree. A redundant connection takes no new work, finishes what is in flight, and is released once it is
+//! idle.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,9 +1,9 @@
-//! One UDP port, two sockets: each of the two threads that speak QUIC has its own endpoint, and the kernel hands every packet to the
-//! one whose connection it belongs to.
+//! Shares one UDP port between the two QUIC threads, each with its own socket and endpoint.
 //!
-//! Decides which: connection IDs that begin with `RAFT` are the replica's, all others the mesh's, and a classic BPF program on the
-//! port's `SO_REUSEPORT` group (socket(7)) reads those two bytes. It must not look at anything else of a packet; a packet that lies about them
-//! reaches an endpoint that knows no such connection. Packets must not be put together on receipt (`udp`).
+//! A classic BPF program on the port's `SO_REUSEPORT` group (socket(7)) reads the first two bytes of the
+//! connection ID: packets with `RAFT` go to the replica thread, all others to the mesh thread. A packet with
+//! a forged prefix only reaches an endpoint that does not know its connection. Packets must not be coalesced
+//! on receipt (`udp`).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

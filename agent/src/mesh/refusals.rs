@@ -1,7 +1,7 @@
-//! Refusals: other members close the door because this machine's key is not on their list.
+//! Detects that other nodes keep rejecting this node's key, for longer than a member list update would take.
 //!
-//! Decides when that is more than a list which has not arrived yet. It must not draw any other conclusion: a machine that was removed
-//! while it was away hears of it in no other way, but keeps its state until somebody resets it.
+//! This is the only way for a node to learn that it was removed while unreachable. It keeps its state until
+//! an operator resets it.
 
 use std::sync::{Mutex, PoisonError};
 

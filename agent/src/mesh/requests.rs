@@ -1,6 +1,6 @@
-//! Requests of other members, answered: proposals, probes, blobs, logs, exec, signatures.
+//! Dispatches requests from other nodes: proposals, probes, blobs, logs, exec and signatures.
 //!
-//! Decides which part of the agent answers. A request comes from a proven member; what it may ask is checked here.
+//! The sender is already authenticated. This module checks what it is allowed to request.
 
 use std::sync::Arc;
 
@@ -80,11 +80,11 @@ async fn answer(
             Some(member) => {
                 Response::Reached(cluster.pings.find(&cluster.mesh, &member).await != Found::Nothing)
             }
-            None => Response::Refused("it is no member".into()),
+            None => Response::Refused("the node is not a cluster member".into()),
         },
         Request::Find { node } => match cluster.roster.get(NodeId(node)) {
             Some(member) => Response::Found(cluster.pings.find(&cluster.mesh, &member).await),
-            None => Response::Refused("it is no member".into()),
+            None => Response::Refused("the node is not a cluster member".into()),
         },
         Request::HaveBlobs(digests) => Response::Blobs(
             digests
@@ -149,7 +149,7 @@ async fn answer(
         Request::Dial { uid, port } => return ports::serve(&cluster, &uid, port, send, receive).await,
     };
     if let Err(error) = wire::write_frame(&mut send, &response).await {
-        debug!(%from, %error, "an answer was not taken");
+        debug!(%from, %error, "cannot send the response to a mesh request");
     }
     let _ = send.finish();
 }
@@ -157,22 +157,22 @@ async fn answer(
 async fn propose(cluster: &MemberContext, from: NodeId, bytes: &[u8]) -> Response {
     // A stream outlives the removal of its member where its connection was one of two.
     let Some(sender) = cluster.roster.get(from) else {
-        return Response::Refused("it is no member".into());
+        return Response::Refused("the node is not a cluster member".into());
     };
     let Ok(command) = wire::decode::<Command>(bytes) else {
-        return Response::Refused("not a command".into());
+        return Response::Refused("invalid command".into());
     };
     // Only sessions and transactions are forwarded; everything else is the leader's own.
     if !matches!(
         command,
         Command::OpenSession { .. } | Command::CloseSession { .. } | Command::Transact { .. }
     ) {
-        return Response::Refused("this command is not taken from other machines".into());
+        return Response::Refused("this command is not accepted from other nodes".into());
     }
     if let Command::Transact { transaction, .. } = &command
         && !may_forward(Some(&sender), transaction)
     {
-        return Response::Refused("this key is not written for other machines".into());
+        return Response::Refused("other nodes may not write this key".into());
     }
     let outcome = cluster.store.propose_here(command).await.unwrap_or(Outcome::Lost);
     Response::Outcome(wire::encode(&outcome))
@@ -215,7 +215,7 @@ async fn exchange(gossip: &mpsc::UnboundedSender<Ask>, known: Vec<u8>) -> Respon
     let (reply, knowledge) = oneshot::channel();
     let _ = gossip.send(Ask::Knowledge(reply));
     let _ = gossip.send(Ask::Input(membership::Input::Exchange(known)));
-    knowledge.await.map_or(Response::Refused("gossip has ended".into()), Response::Exchanged)
+    knowledge.await.map_or(Response::Refused("gossip has stopped".into()), Response::Exchanged)
 }
 
 async fn send_blob(cluster: &MemberContext, digest: &str, mut send: SendStream) {
@@ -223,7 +223,7 @@ async fn send_blob(cluster: &MemberContext, digest: &str, mut send: SendStream) 
         Some((digest, cluster.images.store.size(&digest)?, cluster.images.store.read(&digest).ok()?))
     });
     let Some((digest, size, file)) = opened else {
-        let _ = wire::write_frame(&mut send, &Response::Refused("not here".into())).await;
+        let _ = wire::write_frame(&mut send, &Response::Refused("blob not found on this node".into())).await;
         return;
     };
     if wire::write_frame(&mut send, &Response::Blob { size }).await.is_ok() {
@@ -234,7 +234,7 @@ async fn send_blob(cluster: &MemberContext, digest: &str, mut send: SendStream) 
 }
 
 async fn keep_blob(cluster: &MemberContext, digest: &str, size: u64, from: u64) -> Response {
-    let Ok(digest) = parse_digest(digest) else { return Response::Refused("not a digest".into()) };
+    let Ok(digest) = parse_digest(digest) else { return Response::Refused("invalid digest".into()) };
     if cluster.images.store.renew(&digest) {
         return Response::Done;
     }

@@ -1,7 +1,8 @@
-//! Answers the members' pings while this machine's agent is restarted: voters of the first release take a second of silence for a death.
+//! Answers pings while this node's agent restarts, because voters that run the first release treat one second
+//! of silence as a node failure.
 //!
-//! Decides only when to dial. Members use a machine's newest connection, so an agent that comes up takes over by itself. It must not
-//! say anything else in the member's name, nor write to its disk.
+//! Peers use a node's newest connection, so the new agent takes over automatically. The stand-in must not
+//! send anything else as the node, or write to its disk.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -24,7 +25,7 @@ use crate::timing;
 /// Runs until SIGTERM.
 pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let mut end = signal(SignalKind::terminate())?;
-    let identity = Identity::load(data)?.ok_or("this machine is no member")?;
+    let identity = Identity::load(data)?.ok_or("this machine is not a cluster member")?;
     let (roster, mut endpoint) = (Roster::default(), Endpoint::client(listening(0))?);
     roster.replace(identity.known.clone());
     let config = tls::client(&Credential::new(&identity)?, roster, Class::Control, identity.epoch)?;

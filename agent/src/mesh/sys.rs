@@ -1,6 +1,4 @@
-//! What tokio leaves to its callers to prove. The only module of this crate with unsafe code.
-//!
-//! Decides nothing.
+//! Wrappers for tokio calls whose safety the caller must guarantee. The only unsafe code in this crate.
 #![allow(unsafe_code)]
 
 use std::io;

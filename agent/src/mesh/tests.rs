@@ -1,4 +1,4 @@
-//! Two members on this machine's loopback, with real QUIC between them.
+//! Tests two nodes with real QUIC over loopback.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
-//! The threads that QUIC runs on, each with an endpoint: the mesh's, and the replica's for raft's messages.
+//! The two threads that run QUIC, each with its own endpoint: the mesh thread, and the replica thread for
+//! Raft messages.
 //!
-//! Decides only where tasks run. One thread for each, because a packet that hops between threads wakes all of them: at rest that was
-//! most of what an agent cost, and a part of each write's time. Of raised priority, so that what the API and the controllers do never
-//! keeps a heartbeat or the answer to a probe waiting. The mesh's must not run anything that computes for long or blocks; the
-//! replica's waits for the disk, which is why gossip and probes are not there (docs/decisions/0217).
+//! Each endpoint stays on one thread, because passing packets between threads costs wake-ups, idle CPU and
+//! write latency. Both have raised priority, so the API server and the controllers cannot delay heartbeats or
+//! probe responses. Nothing on the mesh thread may block or compute for long. The replica thread blocks on
+//! the disk, so gossip and probes do not run there (docs/decisions/0217).
 
 use std::io;
 use std::sync::Arc;
@@ -46,10 +47,7 @@ impl Handle {
 }
 
 /// Starts a thread and the endpoint on it.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "driver: the thread lives as long as the agent, or until it is told to end"
-)]
+#[expect(clippy::disallowed_methods, reason = "driver: the thread runs until the agent exits or stops it")]
 pub fn start(
     name: &'static str,
     listen: impl FnOnce(Timers) -> io::Result<Endpoint> + Send + 'static,
@@ -71,7 +69,7 @@ pub fn start(
         let waking = timers.clone().run();
         runtime.spawn(async move {
             if let Err(why) = waking.await {
-                error!(%why, "the timers of this thread cannot be watched; this agent ends");
+                error!(%why, "cannot poll this thread's timers; the agent is exiting");
                 std::process::exit(70);
             }
         });

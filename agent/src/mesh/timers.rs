@@ -1,9 +1,9 @@
-//! Timers of one thread: QUIC's, gossip's and the replica's, all behind one `timerfd`.
+//! Multiplexes a thread's timers (QUIC, gossip, replica) onto one `timerfd`, which wakes the thread only at
+//! the earliest deadline.
 //!
-//! Decides when the thread is woken: at the first deadline, and at no other time. tokio's timers are meant for many deadlines that never
-//! come. A deadline further away than 64 ms wakes its thread once more on the way, and one that is nearer than all others writes to the
-//! runtime's own event descriptor: of an idle agent's wake-ups these were a third (docs/decisions/0219). Must not do anything
-//! when a timer fires but wake who waits for it.
+//! tokio's timers are designed for many deadlines that never fire. They add a wake-up for a deadline more
+//! than 64 ms away, and another for a new earliest deadline, which would be a third of an idle agent's
+//! wake-ups (docs/decisions/0219). A timer that fires only wakes its waiter.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -102,7 +102,7 @@ impl Timers {
             None => self.0.alarm.unset(),
         };
         // timerfd_settime(2) fails for a bad descriptor or a bad time, and these are neither.
-        outcome.expect("an alarm that is open can be set");
+        outcome.expect("an open timerfd can be set");
         queue.armed = first;
     }
 

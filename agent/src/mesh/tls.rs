@@ -1,7 +1,7 @@
-//! TLS of the mesh: members prove themselves by their key, which the member list knows.
+//! TLS for the mesh. Nodes are authenticated by their public key on the member list.
 //!
-//! Decides which certificates are taken: between members the listed public key counts, not the dates (a cluster that was off
-//! for a month comes back); a machine that joins pins the CA by its hash. It must not look at anything but keys.
+//! Certificate dates are ignored, so a cluster that was off for a month can still start. A joining node pins
+//! the CA by its hash.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub fn no_such_protocol() -> quinn::TransportErrorCode {
 }
 
 /// What a machine reads whose key is not on the list.
-pub const UNKNOWN_KEY: &str = "this key belongs to no member of the cluster";
+pub const UNKNOWN_KEY: &str = "this key does not belong to any node of the cluster";
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -273,7 +273,7 @@ impl ServerCertVerifier for PinnedAuthority {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let wrong = || {
             rustls::Error::General(
-                "the machine at this address belongs to another cluster than the token".into(),
+                "the node at this address belongs to a different cluster than the token".into(),
             )
         };
         let authority = intermediates

@@ -1,8 +1,7 @@
-//! The mesh's UDP socket, for quinn: woken when there is something to read, and for room to write only while there is none.
+//! The mesh's UDP socket for quinn. It polls for writability only while the send buffer is full.
 //!
-//! Decides what the event loop is asked to watch. quinn's own socket for tokio watches both at all times, and the kernel
-//! reports room anew for each packet that has left (`sock_def_write_space`): one wake-up more for every packet that is sent. It must not
-//! look into packets.
+//! quinn's own tokio socket always polls for it, and the kernel signals it after every packet
+//! (`sock_def_write_space`), which costs one wake-up per packet sent.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};

@@ -1,6 +1,6 @@
-//! What members say to each other, and its bytes: `bincode` 2 enums behind this one module.
+//! The messages between nodes, their `bincode` 2 encoding and their size limits.
 //!
-//! Decides forms and limits. Types here never change, they gain variants. It must not act on anything.
+//! For compatibility, these types may only gain variants.
 
 use std::net::SocketAddr;
 
@@ -272,9 +272,9 @@ pub enum JoinAnswer {
 pub enum FrameError {
     #[error("the stream ended: {0}")]
     Ended(String),
-    #[error("a frame of {0} bytes is longer than allowed")]
+    #[error("a frame of {0} bytes exceeds the size limit")]
     TooLong(usize),
-    #[error("the bytes make no sense: {0}")]
+    #[error("cannot decode the message: {0}")]
     Nonsense(String),
 }
 
@@ -292,7 +292,7 @@ pub fn decode<T: Fuzzed>(bytes: &[u8]) -> Result<T, FrameError> {
     let config = bincode::config::standard().with_limit::<FRAME_LIMIT>();
     let (message, used) =
         bincode::decode_from_slice(bytes, config).map_err(|error| FrameError::Nonsense(error.to_string()))?;
-    if used == bytes.len() { Ok(message) } else { Err(FrameError::Nonsense("bytes left over".into())) }
+    if used == bytes.len() { Ok(message) } else { Err(FrameError::Nonsense("trailing bytes".into())) }
 }
 
 /// Writes one length-prefixed message.

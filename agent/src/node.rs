@@ -1,6 +1,6 @@
-//! This machine's own Node object: what it has, and that it is ready.
+//! Maintains this node's Node object: capacity and conditions.
 //!
-//! Decides its capacity and conditions. It writes only its own Node, and only when something in it changes: there is no heartbeat.
+//! It is written only when something changes. There is no heartbeat.
 
 pub(crate) mod build;
 pub(crate) mod disks;
@@ -51,8 +51,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
     let mut short = disks::watch(cluster.clone());
     let mut shutdown = cluster.shutdown.subscribe();
     let mut ingress = cluster.ingress.subscribe();
-    let own =
-        keys::object(Kind::by_name("Node").expect("Node is a row of the table of kinds"), "", cluster.name());
+    let own = keys::object(Kind::by_name("Node").expect("Node is a built-in kind"), "", cluster.name());
     let member = members::key(cluster.name());
     let mut prefix_changes = PrefixChanges::below([own.as_str(), member.as_str()]);
     let mut again = true;
@@ -63,7 +62,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
             match cluster.store.transact(plan.build(), None).await {
                 Ok(_) | Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => {
-                    warn!(%error, "this node's state could not be written");
+                    warn!(%error, "cannot update this node's Node object");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     again = true;
                     continue;
@@ -84,7 +83,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
 /// What is to be written so that the own Node is there and true. One that somebody deleted is made again for as long as this
 /// machine is a member: only its removal from the member list is for good.
 fn correction(cluster: &MemberContext, view: &View, short: Option<&str>) -> Option<TransactionBuilder> {
-    let kind = Kind::by_name("Node").expect("Node is a row of the table of kinds");
+    let kind = Kind::by_name("Node").expect("Node is a built-in kind");
     let key = keys::object(kind, "", cluster.name());
     let Some(entry) = view.get(key.as_bytes()) else {
         let member_key = members::key(cluster.name());
@@ -112,7 +111,7 @@ fn true_state(cluster: &MemberContext, node: &Object, short: Option<&str>) -> Ob
     let is_true = (ready || goes_down) && !tainted;
     let mut new = if is_true { node.clone() } else { health::marked(node, Health::Well, clock::wall()) };
     if goes_down {
-        set_condition(&mut new, "Ready", "False", "NodeShutdown", "the machine goes down");
+        set_condition(&mut new, "Ready", "False", "NodeShutdown", "the node is shutting down");
     }
     disk_condition(&mut new, *cluster.store.disk_full().borrow(), short);
     disk_taint(&mut new);
@@ -138,12 +137,13 @@ fn set_condition(node: &mut Object, name: &str, status: &str, reason: &str, mess
 
 /// A full disk of the store stops this machine from keeping new entries: as a voter it counts for less than it seems.
 fn disk_condition(node: &mut Object, store_full: bool, short: Option<&str>) {
-    let full = "the disk of this machine's store is full: it takes no new entries. Free some space below its data directory";
+    let full =
+        "the store's disk is full, so this node cannot accept writes. Free up space in its data directory";
     match (store_full.then_some(full), short) {
         (Some(full), _) => set_condition(node, DISK_PRESSURE, "True", STORE_FULL, full),
         (None, Some(short)) => set_condition(node, DISK_PRESSURE, "True", "LittleRoom", short),
         (None, None) if has_condition(node, DISK_PRESSURE) => {
-            set_condition(node, DISK_PRESSURE, "False", "DisksHaveRoom", "the disks have room again")
+            set_condition(node, DISK_PRESSURE, "False", "DisksHaveRoom", "the node has enough disk space")
         }
         (None, None) => {}
     }
@@ -152,12 +152,16 @@ fn disk_condition(node: &mut Object, store_full: bool, short: Option<&str>) {
 fn ingress_condition(node: &mut Object, listening: Option<&Listening>) {
     let name = api::ingress::READY;
     match listening {
-        Some(Listening::Open) => {
-            set_condition(node, name, "True", "Listening", "ports 80 and 443 are served")
-        }
+        Some(Listening::Open) => set_condition(
+            node,
+            name,
+            "True",
+            "Listening",
+            "the Ingress proxy is listening on ports 80 and 443",
+        ),
         Some(Listening::Hindered(why)) => set_condition(node, name, "False", "PortTaken", why),
         Some(Listening::Unwanted) if has_condition(node, name) => {
-            set_condition(node, name, "False", "NoIngress", "no Ingress is served here")
+            set_condition(node, name, "False", "NoIngress", "this node serves no Ingress")
         }
         _ => {}
     }
@@ -222,7 +226,7 @@ fn network_condition(node: &mut Object, conditions: &[Condition]) {
             NETWORK_BLOCKED,
             "False",
             "NothingInTheWay",
-            "no foreign rule drops our traffic any more",
+            "no other program's firewall rules drop pod traffic",
         ),
         [] => {}
         texts => set_condition(node, NETWORK_BLOCKED, "True", "ForeignFirewall", &texts.join("; ")),

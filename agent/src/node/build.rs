@@ -1,6 +1,6 @@
-//! Builds, driven: the cluster as the machine that `images::build` works with.
+//! Runs `images::build` against the cluster, and names the resulting image.
 //!
-//! Decides what a new image is called and when it is acknowledged: as a loaded one, once two machines have it.
+//! Like a load, a build succeeds once two nodes have the image.
 
 pub(crate) mod cache;
 pub(crate) mod commit;
@@ -45,7 +45,7 @@ pub async fn run(
     let building = clock::blocking(move || {
         let built =
             images::build::build(&order.wish, &host.cluster.images.store, &host.cluster.images.sums, &host)?;
-        host.tell(Progress::Step("sharing the image with the cluster".into()))
+        host.tell(Progress::Step("replicating the image in the cluster".into()))
             .map_err(|error| whole(&error))?;
         Ok(built)
     });

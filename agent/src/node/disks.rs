@@ -1,7 +1,7 @@
-//! Room on this machine's disks: of images, containers and logs.
+//! Monitors the disk space for images, containers and logs.
 //!
-//! Decides when there is too little of it, what is thrown away then, and which pods had better be made elsewhere. The store's log looks after
-//! its own disk ([`crate::store`]); it must not touch that.
+//! Under disk pressure it deletes unused data, and has waiting pods recreated on other nodes. The store
+//! monitors its own disk ([`crate::store`]).
 
 pub(crate) mod pinned;
 
@@ -88,7 +88,7 @@ pub fn short(data: &Path, was_short: bool) -> Option<String> {
     };
     let place = PLACES.iter().map(|place| data.join(place)).find(is_short)?;
     Some(format!(
-        "the disk of {} has too little room for images, containers and logs: remove what is not needed there, such as images ('skein image rm') and pods",
+        "the disk of {} is low on space for images, containers and logs: remove unused images ('skein image rm'), pods or other files",
         place.display()
     ))
 }
@@ -119,9 +119,9 @@ pub async fn collect(cluster: &MemberContext, keeps_build_cache: bool) {
     match cluster.runtime.collect_garbage(live, YOUNGEST_GARBAGE).await {
         Ok(gone) if gone.blobs.is_empty() && gone.layers.is_empty() => {}
         Ok(gone) => {
-            info!(bytes = gone.bytes, blobs = gone.blobs.len(), "removed images that the cluster has no more")
+            info!(bytes = gone.bytes, blobs = gone.blobs.len(), "removed the data of deleted images")
         }
-        Err(error) => warn!(%error, "images that the cluster has no more could not be removed"),
+        Err(error) => warn!(%error, "cannot remove the data of deleted images"),
     }
 }
 
@@ -138,14 +138,15 @@ async fn relieve(
         let looks = before.get(pod.uid()).map_or(0, |looks| looks + 1);
         waiting.insert(pod.uid().to_string(), looks);
         if looks == 1 {
-            let message = format!("{} has too little room to start it: {why}", cluster.name());
+            let message =
+                format!("Node {} has too little disk space to start the pod: {why}", cluster.name());
             Report::warning(pods(), &pod, "NodeHasDiskPressure", &message).send(cluster).await;
         }
         if looks > 0 && is_made_elsewhere(&view, &pod) {
             let target = Target { kind: pods(), namespace: pod.namespace(), name: pod.name() };
             let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
             if let Err(error) = cluster.objects.delete(target, &options).await {
-                warn!(pod = pod.name(), %error, "it could not be left to another machine");
+                warn!(pod = pod.name(), %error, "cannot delete the pod to have it recreated on another node");
             }
         }
     }
@@ -153,7 +154,7 @@ async fn relieve(
 }
 
 fn pods() -> &'static Kind {
-    Kind::by_name("Pod").expect("Pod is a row of the table of kinds")
+    Kind::by_name("Pod").expect("Pod is a built-in kind")
 }
 
 /// The pods of a node of which no container has begun.

@@ -1,6 +1,4 @@
-//! Cluster DNS, driven: the records follow the local state; the server is netfabric's.
-//!
-//! Decides which names there are. It must not answer queries.
+//! Builds the cluster DNS records from the local state, for the DNS server in `netfabric`.
 
 #[cfg(test)]
 mod tests;
@@ -71,8 +69,8 @@ pub async fn run(cluster: Arc<MemberContext>) {
         }
         match listens {
             _ if told.replace(listens.is_ok()) == Some(listens.is_ok()) => {}
-            Ok(()) => tracing::info!(?addresses, "DNS listens"),
-            Err(error) => warn!(%error, "DNS does not listen yet"),
+            Ok(()) => tracing::info!(?addresses, "DNS server is listening"),
+            Err(error) => warn!(%error, "DNS server cannot listen yet"),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The node's network, driven: the cluster's objects as netfabric's desired state, reconciled when something changes.
+//! The node's network driver: translates cluster objects into the desired state that `netfabric` applies to
+//! the kernel, on every change.
 //!
-//! Decides the mapping (members, pods of this node with their host ports, services with their ready and unsuspected endpoints). It must not touch the
-//! kernel; netfabric does.
+//! That state covers the nodes, the local pods with their host ports, and the Services with their ready
+//! endpoints that are not suspected.
 
 mod holding;
 pub(crate) mod kept;
@@ -47,7 +48,7 @@ pub const BUILD_STEP: &str = "build-";
 pub enum FabricError {
     #[error("the network could not be attached: {0}")]
     Attach(String),
-    #[error("the network's driver has ended")]
+    #[error("the network driver has stopped")]
     Ended,
 }
 
@@ -226,7 +227,7 @@ impl Driver {
         self.conditions.send_if_modified(|now| std::mem::replace(now, conditions.clone()) != conditions);
         let mut by_pod = BTreeMap::new();
         for failure in untold(&self.failed, &report.failures) {
-            warn!(?failure, "a part of the network could not be set up");
+            warn!(?failure, "part of the network could not be configured");
         }
         for failure in &report.failures {
             if let Subject::Pod(uid) = &failure.subject {

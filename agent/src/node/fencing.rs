@@ -1,6 +1,7 @@
-//! Drives [`Leases`]: reads the store, hands deadlines to the guard, and publishes the node's fencing record.
+//! Drives [`Leases`]: reads the store, passes deadlines to the guard, and publishes the node's fencing
+//! record.
 //!
-//! Must not decide which pods are fenced or for how long; `control::fencing` does.
+//! `control::fencing` decides which pods are fenced and for how long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Images: from a name to a record, and from there to blobs.
+//! Resolves an image name to its record and blobs.
 //!
-//! Decides which image a name means. Where blobs come from is [`copies`]' matter, and [`pulls`]'.
+//! [`copies`] fetches blobs from other nodes, and [`pulls`] from registries.
 
 pub(crate) mod copies;
 pub(crate) mod manifests;
@@ -34,20 +34,21 @@ pub enum ImageError {
     #[error("image {reference} is being pulled")]
     Coming { reference: String },
     #[error(
-        "{why}; image {reference} is not in this cluster: load it with 'skein image load FILE' to do without a registry"
+        "{why}; image {reference} is not in this cluster: to run it without a registry, load it with 'skein image load FILE'"
     )]
     NotPulled { reference: String, why: String },
     #[error(
-        "blob {digest} of the image is on no machine that answers (holders: {holders}); load the image again"
+        "blob {digest} of the image is not on any reachable node (holders: {holders}); load the image again"
     )]
     NoHolder { digest: String, holders: String },
     #[error(
-        "blob {digest} of image {reference} was damaged on this machine's disk, and no machine that answers has a good copy (holders: {holders}): load the image again with 'skein image load FILE'"
+        "blob {digest} of image {reference} is corrupted on this node, and no reachable node has a good \
+         copy (holders: {holders}): load the image again with 'skein image load FILE'"
     )]
     NoGoodCopy { digest: String, reference: String, holders: String },
     #[error(transparent)]
     Unpack(#[from] UnpackError),
-    #[error("the image's record is damaged: {0}; remove it with 'skein image rm' and load it again")]
+    #[error("the image's record is corrupted: {0}; remove the image with 'skein image rm' and load it again")]
     Damaged(String),
     #[error("{0}")]
     Archive(String),
@@ -55,33 +56,31 @@ pub enum ImageError {
     Fetch { from: String, why: String },
     #[error("{0}")]
     Write(#[from] TransactError),
-    #[error(
-        "{reference} is on this machine only: {why}, so it is not acknowledged; look at 'skein cluster status' and load it again"
-    )]
+    #[error("{reference} is on this node only: {why}; check 'skein cluster status' and load it again")]
     TooFewCopies { reference: String, why: copies::repair::PlaceError },
-    #[error("{name:?} cannot be the name of an image: {why}")]
+    #[error("invalid image name {name:?}: {why}")]
     Name { name: String, why: ReferenceError },
     #[error("{0}")]
     NotPushed(String),
-    #[error("there is no image {name:?}: 'skein images' lists those that there are")]
+    #[error("there is no image {name:?}: list the images with 'skein images'")]
     NoSuch { name: String },
-    #[error("{id:?} is the beginning of the ids of several images ({}): write more of it", .images.join(", "))]
+    #[error("the ID prefix {id:?} matches several images ({}): use a longer prefix", .images.join(", "))]
     Ambiguous { id: String, images: Vec<String> },
     #[error(
-        "an image of the archive has no name: save it by its name, or give it one here if it is the only one, 'skein load --name NAME FILE'"
+        "an image in the archive has no name: save it by name or, if it is the only image, name it with 'skein load --name NAME FILE'"
     )]
     NoName,
-    #[error("the cluster's own registry is {OWN_REGISTRY}, not {registry}: write its port, too")]
+    #[error("the cluster's registry is {OWN_REGISTRY}, not {registry}: include the port")]
     OtherPort { registry: String },
     #[error(
-        "there is no image {name:?}, but localhost/{name}, as podman names what it builds: write that, or 'skein tag localhost/{name} {name}'"
+        "there is no image {name:?}, but there is localhost/{name} (podman adds this prefix): use that name, or run 'skein tag localhost/{name} {name}'"
     )]
     OfPodman { name: String },
 }
 
 /// The row of images.
 pub fn images() -> &'static Kind {
-    Kind::by_name("Image").expect("Image is a row of the table of kinds")
+    Kind::by_name("Image").expect("Image is a built-in kind")
 }
 
 /// Checks the name of an image that comes in.

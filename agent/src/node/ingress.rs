@@ -1,6 +1,7 @@
-//! This machine's proxy, driven: Ingresses, Secrets and endpoints in, ports and events out.
+//! Drives this node's Ingress proxy: configures it from Ingresses, Secrets and endpoints, opens its ports and
+//! records events.
 //!
-//! Decides that nothing of it runs while there is no Ingress, and that the ports open only with a table.
+//! The proxy runs only while an Ingress exists, and opens its ports only once it has a routing table.
 
 pub(crate) mod acme;
 mod backends;
@@ -29,7 +30,7 @@ const ROUND: Duration = Duration::from_secs(2);
 type Fault = (String, &'static str, String);
 
 fn kind(name: &str) -> &'static Kind {
-    Kind::by_name(name).expect("it is a row of the table of kinds")
+    Kind::by_name(name).expect("this is a built-in kind")
 }
 
 /// The Ingresses and their classes, kept from view to view.
@@ -65,7 +66,7 @@ impl Ingresses {
             Some((
                 one.uid().into(),
                 "UnknownClass",
-                format!("There is no IngressClass {class}: with 'ingressClassName: skein' it is served"),
+                format!("IngressClass {class} not found: set 'ingressClassName: skein' to have this Ingress served"),
             ))
         })
     }
@@ -94,7 +95,7 @@ impl Made {
                 made.secrets.insert(key, entry.map(|entry| entry.mod_revision()));
                 made.is_locked |= entry.is_some() && (opener.is_empty() || opener.is_outdated(view));
                 opener
-                    .read(entry.ok_or_else(|| format!("there is no Secret {name} in {namespace}"))?)
+                    .read(entry.ok_or_else(|| format!("Secret {name} not found in namespace {namespace}"))?)
                     .map_err(|error| error.to_string())
             });
             made.faults.extend(faults.into_iter().map(|fault| (ingress.uid().into(), "Invalid", fault)));

@@ -1,6 +1,7 @@
-//! The end of this whole machine: the cluster is told, replacements begin, and the pods here end within their grace periods.
+//! Graceful node shutdown: notifies the cluster, has replaceable pods recreated elsewhere, and stops all pods
+//! within their grace periods.
 //!
-//! Decides which pods go for good and which come back with the machine. The end of the agent alone must touch no pod.
+//! The other pods start again after the next boot. Stopping only the agent must not affect any pod.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -52,13 +53,13 @@ async fn end_pods(cluster: &MemberContext) {
     let own: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
     let grace = own.iter().map(|pod| pod.int("/spec/terminationGracePeriodSeconds")).max().unwrap_or(0);
     ask_for_time(Duration::from_secs(u64::try_from(grace).unwrap_or(0)) + 4 * TELL);
-    info!(pods = own.len(), grace_s = grace, "the machine goes down: its pods are ended");
+    info!(pods = own.len(), grace_s = grace, "the node is shutting down: stopping its pods");
     cluster.shutdown.send_replace(Stage::Leaving);
     let has_others =
         objects(&view, "Node").iter().any(|node| node.name() != cluster.name() && takes_pods(node));
     let replaced = own.into_iter().filter(|pod| has_others && is_replaced(pod));
     if tokio::time::timeout(TELL, tell(cluster, replaced)).await.is_err() {
-        warn!("the cluster could not be told in time");
+        warn!("timed out notifying the cluster of the shutdown");
     }
     cluster.shutdown.send_replace(Stage::Ending);
     while is_busy(cluster).await {
@@ -71,7 +72,7 @@ async fn end_pods(cluster: &MemberContext) {
         }),
     )
     .await;
-    info!("no pod runs here any more");
+    info!("all pods on this node have stopped");
 }
 
 /// First that nothing comes here any more, then which pods are to be replaced elsewhere.
@@ -84,7 +85,7 @@ async fn tell(cluster: &MemberContext, replaced: impl Iterator<Item = &Object>) 
         let target = Target { kind: pods(), namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
         if let Err(error) = cluster.objects.delete(target, &options).await {
-            warn!(pod = pod.name(), %error, "is not replaced before it ends");
+            warn!(pod = pod.name(), %error, "cannot delete the pod: it will not be replaced before it stops");
         }
     }
 }
@@ -131,6 +132,6 @@ fn ask_for_time(needed: Duration) {
     let message = format!("EXTEND_TIMEOUT_USEC={}", needed.as_micros());
     let sent = UnixDatagram::unbound().and_then(|own| own.send_to(message.as_bytes(), socket));
     if let Err(error) = sent {
-        warn!(%error, "systemd cannot be asked for time");
+        warn!(%error, "cannot extend the systemd stop timeout");
     }
 }

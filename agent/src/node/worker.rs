@@ -1,6 +1,5 @@
-//! The pod worker: one task for each pod of this node, which does what [`plan`] says and reports what became of it.
-//!
-//! Decides nothing about pods; it must not touch pods of other nodes.
+//! The pod worker: runs one task for each pod on this node, which carries out [`plan`] and reports the pod's
+//! status.
 
 pub(crate) mod addresses;
 pub(crate) mod claims;
@@ -38,7 +37,7 @@ use shared::Shared;
 
 /// The row of pods.
 pub fn pods() -> &'static Kind {
-    Kind::by_name("Pod").expect("Pod is a row of the table of kinds")
+    Kind::by_name("Pod").expect("Pod is a built-in kind")
 }
 
 struct Worker {

@@ -1,6 +1,7 @@
-//! What steps of builds have made, for all machines: a record in the store, the layer wherever it was made or used.
+//! The cluster-wide build cache: a record for each step in the store, with its layer on the nodes that built
+//! or used it.
 //!
-//! Decides how long a record lasts. Nothing here fails a build: what cannot be had is made again.
+//! Records expire. A cache failure never fails a build: the step runs again.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! An image of a container of this machine, and the list of what it has changed.
+//! Creates an image from a container on this node, and lists the container's file changes.
 //!
-//! Decides what the image takes from the container: its command, directory, user and plain variables. What it has of Secrets and
-//! ConfigMaps, and what lies in volumes, stays out.
+//! The image gets the container's command, working directory, user and literal environment variables. Data
+//! from Secrets, ConfigMaps and volumes is excluded.
 
 use std::io;
 
@@ -50,7 +50,7 @@ pub async fn changes(cluster: &MemberContext, uid: &str, container: &str) -> Res
             Response::Differences(lines)
         }
         Ok(lines) => Response::Refused(format!(
-            "{} changes are too many to list; 'skein commit' takes them all",
+            "too many changes to list ({}); 'skein commit' includes them all",
             lines.len()
         )),
         Err(error) => Response::Refused(error.to_string()),

@@ -1,6 +1,6 @@
-//! The container of a RUN step: one of the runtime's, with the rights and the network of any pod.
+//! Runs a build's RUN step in a container with the privileges and network of an ordinary pod.
 //!
-//! Decides that it is no object of the cluster. An agent that finds one after its start removes it, like all that it does not know.
+//! The container has no API object, so a restarted agent removes it like any other unknown container.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -57,14 +57,14 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
         while let Some(line) = output.recv().await {
             host.say(Progress::Output(String::from_utf8_lossy(&line.text).into())).await?;
         }
-        runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("its container was removed"))
+        runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("the step's container was removed"))
     });
     match ended.await? {
         exit if exit.oom_killed => {
-            return Err(io::Error::other("the command was killed: the machine's memory is used up"));
+            return Err(io::Error::other("the command was killed: the node ran out of memory"));
         }
         exit if exit.code != 0 => {
-            return Err(io::Error::other(format!("the command ended with exit code {}", exit.code)));
+            return Err(io::Error::other(format!("the command exited with code {}", exit.code)));
         }
         _ => {}
     }

@@ -1,7 +1,7 @@
-//! Keeps the images that containers are pinned to in the cluster, whatever happens to their names.
+//! Keeps the images that containers are pinned to in the cluster, even if their tags are moved or removed.
 //!
-//! Decides that such an image gets an untagged record when its last name goes, so that it is replicated, listed and pruned like
-//! any other, and when a hold ([`holds`]) is released. It must not delete a record.
+//! An image that loses its last tag gets an untagged record, so that it is replicated, listed and pruned like
+//! any other. This module also releases [`holds`], but never deletes an image record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Objects in, records out.
+//! Tests the DNS records that are built from objects.
 
 use crate::node::fabric::tests::{Dice, change_something};
 use crate::testing::Bed;

@@ -1,7 +1,8 @@
-//! Whether this machine may have the load balancers' addresses that the state gives it, and when it says so to its neighbours.
+//! Decides whether this node may hold the load balancer addresses that the leader assigned to it, and when to
+//! announce them on the local network.
 //!
-//! Decides that only what a majority has just confirmed is announced. Without one, an address stays until another machine answers for
-//! it. Must not choose holders: the leader does.
+//! An address is announced only after a quorum has just confirmed the assignment. Without a quorum, the node
+//! keeps it until another node answers for it.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,6 +1,6 @@
-//! What a driver reads from the objects of one kind, kept from view to view: a change costs the decoding of what it changed.
+//! Caches the decoded objects of one kind for a driver, so that only changed objects are decoded again.
 //!
-//! Decides by the history which objects are read again; all, where that does not reach back. Must not miss a change.
+//! If the store's history does not reach back far enough, all objects are reread.
 
 use std::collections::{BTreeMap, BTreeSet};
 

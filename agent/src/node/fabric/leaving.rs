@@ -1,6 +1,5 @@
-//! How a pod leaves its services: before its containers are told to stop, every member's network has ceased to send it new connections.
-//!
-//! Decides for whom that waits and for how long. Must not stop anything.
+//! Delays stopping a pod's containers until all nodes have stopped sending it new Service connections, or a
+//! timeout expires.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! The cluster's networks, and which of them a pod or a service is in.
+//! Determines which network a pod or Service is in, for both packet rules and DNS.
 //!
-//! Decides that for rules and names alike. A pod that has an address is in the network of that address, whatever is annotated later.
+//! A pod that has an address stays in that address's network, even if its annotation changes.
 
 use std::net::Ipv4Addr;
 
@@ -121,13 +121,13 @@ pub fn block_for(view: &View, pod: &Object, machine: u8) -> Result<Ipv4Net, Stri
     let named = network::named_by(pod).or_else(|| network::named_by(namespace.as_ref()?));
     let network = match named.filter(|_| pod.0["spec"]["hostNetwork"] != true) {
         None | Some(DEFAULT) => Network::default(),
-        Some(name) => get("Network", name)
-            .and_then(|object| Network::of(&object))
-            .ok_or_else(|| format!("there is no network {name}: 'skein network create {name}' makes it"))?,
+        Some(name) => get("Network", name).and_then(|object| Network::of(&object)).ok_or_else(|| {
+            format!("network {name} not found: create it with 'skein network create {name}'")
+        })?,
     };
     network.block(machine).ok_or_else(|| {
         let (name, room) = (&network.name, network.machines());
-        format!("network {name} has room for the first {room} machines only: run it on one of them, or create a larger network")
+        format!("network {name} has addresses for the first {room} nodes only: run the pod on one of them, or create a larger network")
     })
 }
 

@@ -1,6 +1,7 @@
-//! NetworkPolicies as addresses and ports, for the pods of this node.
+//! Resolves NetworkPolicies into addresses and ports for this node's pods.
 //!
-//! Decides whom selectors mean, also among what is no pod here: name server and proxy. What cannot be read allows nothing.
+//! Selectors can also match the DNS server and the Ingress proxy, which are not pods in skein. A rule that
+//! cannot be parsed allows nothing.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,6 +1,6 @@
-//! The cluster's services as this node's rules need them.
+//! Builds the Service table for this node's packet rules, and selects the endpoints that get new connections.
 //!
-//! Decides which endpoints get new connections; of a change, only the services that it touches are made again. Must not decide who is suspected or dead.
+//! Only the Services affected by a change are rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

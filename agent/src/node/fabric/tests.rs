@@ -1,4 +1,4 @@
-//! Objects, members and suspicion in, the node's desired network out.
+//! Tests the desired network state that results from objects, nodes and suspicions.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,7 +1,7 @@
-//! Moving an image's blobs between nodes, and recording a new image once it has enough copies.
+//! Copies image blobs between nodes, and records a new image once it has enough copies.
 //!
-//! Decides where blobs are fetched from; [`plan`] decides where copies belong. It must not trust bytes: the image store verifies every
-//! blob against its digest.
+//! [`plan`] decides where copies belong. Data from peers is not trusted: the image store verifies every blob
+//! against its digest.
 
 mod plan;
 pub(crate) mod repair;
@@ -53,7 +53,7 @@ impl Images {
             match unpacked.map_err(|error| ImageError::Damaged(error.to_string()))? {
                 Err(error) if error.damaged().is_some() && good_disk > 0 => {
                     let blob = error.damaged().map(|digest| digest.to_string());
-                    warn!(image = image.name(), blob, "damaged on this machine's disk: it is fetched again");
+                    warn!(image = image.name(), blob, "a blob is corrupted on this node: fetching it again");
                     good_disk -= 1;
                 }
                 unpacked => return Ok(unpacked.map(|()| manifest)?),
@@ -189,12 +189,12 @@ impl Images {
             .open(from, Class::Bulk, &request)
             .await
             .map_err(|error: MeshError| failed(error.to_string()))?;
-        let silent = || failed(format!("it said nothing for {} s", SILENCE.as_secs()));
+        let silent = || failed(format!("the peer sent no data for {} s", SILENCE.as_secs()));
         let answer = tokio::time::timeout(SILENCE, wire::read_frame::<Response>(&mut receive)).await;
         match answer.map_err(|_| silent())? {
             Ok(Response::Blob { size: has }) if has == size => {}
             Ok(Response::Refused(why)) => return Err(failed(why)),
-            Ok(_) => return Err(failed("it holds another size".into())),
+            Ok(_) => return Err(failed("the peer's copy has a different size".into())),
             Err(error) => return Err(failed(error.to_string())),
         }
         let (sender, writer) = self.writer(*digest, size);
@@ -237,7 +237,7 @@ impl Images {
         if Digest::from_bytes(hasher.finalize().into()) != *digest {
             let (store, digest) = (self.store.clone(), *digest);
             if let Ok(false) = clock::blocking(move || store.verify(&digest)).await {
-                warn!(%digest, "a blob was damaged on this machine's disk: it is put aside");
+                warn!(%digest, "a blob is corrupted on this node: moved it aside");
             }
         }
     }
@@ -271,7 +271,7 @@ type Writer = JoinHandle<Result<(), PutError>>;
 /// The end of a writer to which nothing is sent any more.
 pub(super) async fn written(writer: Writer, size: u64) -> Result<(), String> {
     let written = tokio::time::timeout(SILENCE + Duration::from_secs(size / SLOWEST_DISK), writer).await;
-    let written = written.map_err(|_| "this machine's disk does not take it".to_string())?;
+    let written = written.map_err(|_| "timed out writing to this node's disk".to_string())?;
     written.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 

@@ -1,7 +1,7 @@
-//! Manifests that are pushed to the cluster's own registry, or deleted there.
+//! Stores and deletes manifests in the cluster's registry.
 //!
-//! Decides what is recorded of one: everything that it needs, so that a record keeps all its blobs. It is acknowledged when two
-//! machines have them. What a tag meant before stays known by its digest.
+//! A manifest's record lists every blob that it needs, which keeps them from being deleted. A push succeeds
+//! once two nodes have them. When a tag moves, its previous image remains available by digest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,7 +29,7 @@ use crate::store::{TransactError, TransactionBuilder};
 const MANIFESTS_MAX: usize = 1_000;
 /// Tries to write beside others who push the same name.
 const TRIES: usize = 20;
-const CONTENDED: &str = "others push the same name all the time: try again";
+const CONTENDED: &str = "too many concurrent pushes to the same name: try again";
 
 /// What a manifest needs, itself first.
 #[derive(Default)]
@@ -103,7 +103,7 @@ impl Images {
         loop {
             holders = place(cluster, &blobs, holders).await.map_err(|why| {
                 Fault::Unavailable(format!(
-                    "{why}, so it is not acknowledged: see 'skein cluster status', and push again"
+                    "the push failed because {why}: check 'skein cluster status' and push again"
                 ))
             })?;
             let revision = self.write(cluster, repository, name, &spec, &json!({"holders": holders})).await?;
@@ -129,7 +129,7 @@ impl Images {
                 continue;
             }
             if waiting.len() > MANIFESTS_MAX {
-                return Err(Fault::Manifest(format!("it has more than {MANIFESTS_MAX} manifests")));
+                return Err(Fault::Manifest(format!("the index has more than {MANIFESTS_MAX} manifests")));
             }
             let document = Document::parse(&bytes, "")?;
             for blob in document.blobs() {
@@ -210,7 +210,7 @@ impl Images {
         });
         let Some((digest, size)) = found else { return Ok(None) };
         if !self.store.has(&digest) && !self.fetch_from_anybody(cluster, &digest, size).await {
-            return Err(Fault::Unavailable(format!("no machine that answers has {digest}")));
+            return Err(Fault::Unavailable(format!("no reachable node has {digest}")));
         }
         let store = self.store.clone();
         let read = clock::blocking(move || store.document(&digest)).await.map_err(|error| busy(&error))?;
@@ -325,7 +325,7 @@ impl Images {
                 let records: Vec<Key> = self.shelves.ask(view, |shelf| shelf.meaning(repository, &digest));
                 if records.is_empty() {
                     return Err(Fault::Unsupported(format!(
-                        "an index needs {digest}: delete that one first"
+                        "an index references {digest}: delete the index first"
                     )));
                 }
                 plan = records.iter().fold(plan, delete);

@@ -1,4 +1,4 @@
-//! How far an image is on its way, layer by layer: kept in memory by whoever moves it.
+//! Tracks the per-layer progress of an image transfer, in memory on the node that performs it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,7 @@
-//! Images from registries.
+//! Pulls images from registries.
 //!
-//! Decides which machine pulls: one for the whole cluster, and who asks for the same meanwhile waits with the others. What came is
-//! then given to a second machine and recorded, as after a load.
+//! One node pulls for the whole cluster, and concurrent requests for the same image wait for it. The image is
+//! then replicated and recorded, as after a load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -103,7 +103,7 @@ impl Images {
         let wish = &Wish { reference: reference.to_string(), ..wish.clone() };
         if reference.registry() == OWN_REGISTRY {
             let known = find(&cluster.store.view(), &wish.reference);
-            return known.ok_or_else(|| refused("the cluster's own registry does not have it".into()));
+            return known.ok_or_else(|| refused("the image is not in the cluster's registry".into()));
         }
         let first = puller(cluster, &wish.reference);
         if first != cluster.me() && cluster.store.view().version() >= version::PULLS {
@@ -120,9 +120,11 @@ impl Images {
                 Ok(Response::NotPulled { why, .. }) if wish.anew => {
                     let asked = cluster.roster.all().into_iter().find(|member| member.node_id() == first);
                     let asked = asked.map_or_else(|| first.to_string(), |member| member.name.clone());
-                    return Err(refused(format!("{why} (asked from {asked})")));
+                    return Err(refused(format!("{why} (pulled by node {asked})")));
                 }
-                other => debug!(%first, ?other, "another machine cannot pull: this one does"),
+                other => {
+                    debug!(%first, ?other, "the chosen node cannot pull the image: pulling it on this node")
+                }
             }
         }
         self.pull_here(cluster, wish).await.map_err(|refusal| refused(refusal.why))
@@ -153,7 +155,9 @@ impl Images {
 
     /// Pulls for another machine.
     pub async fn pull_for(&self, cluster: &Arc<MemberContext>, wish: &[u8]) -> Response {
-        let Ok(wish) = serde_json::from_slice(wish) else { return Response::Refused("not a wish".into()) };
+        let Ok(wish) = serde_json::from_slice(wish) else {
+            return Response::Refused("invalid pull request".into());
+        };
         match self.pull_here(cluster, &wish).await {
             Ok(image) => Response::Pulled(image.to_vec()),
             Err(Refusal { why, settled }) => Response::NotPulled { why, settled },
@@ -181,7 +185,7 @@ impl Images {
             })
         };
         let outcome = ended.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
-        outcome.unwrap_or_else(|| Err(Refusal { why: "the pull broke off".into(), settled: false }))
+        outcome.unwrap_or_else(|| Err(Refusal { why: "the pull was interrupted".into(), settled: false }))
     }
 
     async fn pull_now(
@@ -198,7 +202,7 @@ impl Images {
         let host = reference.registry().to_string();
         if known.is_some() && !wish.typed && self.pulls.is_silent(&host) {
             return Err(Refusal {
-                why: format!("registry {host} did not answer a moment ago"),
+                why: format!("registry {host} did not respond to a recent request"),
                 settled: false,
             });
         }
@@ -268,8 +272,9 @@ impl Images {
         progress.is_now(&digest, Stage::Moving);
         let came = registry.blob(&digest, size, &sender, &progress.counter(&digest)).await;
         drop(sender);
-        let unkept =
-            |why| PullError::Store(format!("what registry {} gave is not kept: {why}", registry.name()));
+        let unkept = |why| {
+            PullError::Store(format!("cannot store the image from registry {}: {why}", registry.name()))
+        };
         let written = written(writer, size).await.map_err(unkept);
         // Bytes that did not come are why they could not be kept.
         came?;
@@ -298,7 +303,7 @@ fn has_room(data: &Path, blobs: &[(Digest, u64)]) -> Result<(), PullError> {
     }
     let (needed, free) = (needed >> 20, free >> 20);
     Err(PullError::Store(format!(
-        "no room: the image has {needed} MiB packed, and {} has {free} MiB left; 'skein image rm' removes images",
+        "not enough disk space: the image is {needed} MiB compressed, and {} has {free} MiB free; remove images with 'skein image rm'",
         data.display()
     )))
 }

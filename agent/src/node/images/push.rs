@@ -1,6 +1,7 @@
-//! Images to registries, from the machine that is asked.
+//! Pushes an image to a registry from the node that received the request, skipping what the registry does not
+//! need.
 //!
-//! Decides what of an image a registry need not be sent. To the cluster's own registry nothing is sent: it has what the cluster has.
+//! A push to the cluster's own registry transfers nothing, because it serves the cluster's images.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -68,7 +69,7 @@ impl Images {
             .await
             .map_err(failed)?;
         let (last, below) =
-            manifests.split_last().ok_or_else(|| ImageError::Damaged("it is empty".into()))?;
+            manifests.split_last().ok_or_else(|| ImageError::Damaged("the image is empty".into()))?;
         for (digest, kind, document) in below {
             registry.push_manifest(document, kind, Some(digest)).await.map_err(failed)?;
         }
@@ -87,7 +88,7 @@ impl Images {
             return Ok(parcel);
         }
         let alone = self.gathered(cluster, image, own, &all).await?;
-        alone.ok_or_else(|| ImageError::Damaged("it lacks its manifest".into()))
+        alone.ok_or_else(|| ImageError::Damaged("the image's manifest is missing".into()))
     }
 
     /// A manifest with all below it, if they are among the image's blobs.

@@ -1,6 +1,5 @@
-//! The cluster's own registry as this machine knows it: what the records of images say, and what is being pushed here.
-//!
-//! Decides nothing: [`images::distribution`] does.
+//! The storage backend of the cluster's registry ([`images::distribution`]): the image records, and the
+//! pushes in progress on this node.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,6 +1,6 @@
-//! The leader orders and renews the certificates that Ingresses ask for; every machine answers the authority's challenges.
+//! ACME certificates for Ingresses: the leader orders and renews them, and every node answers challenges.
 //!
-//! Decides what is ordered when. A Secret that serves its names is left alone until it is due, whoever wrote it.
+//! A Secret that covers the host names is left alone until it is due for renewal, whoever created it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn wishes<'a>(ingresses: &'a Ingresses, view: &View) -> BTreeMap<(String, String
         let issuer = entry(of, name).and_then(|entry| Object::from_slice(entry.value()).ok());
         let issuer = issuer
             .map(|one| (one.0["spec"]["acme"].clone(), home.into()))
-            .ok_or_else(|| format!("there is no {of} {name}"));
+            .ok_or_else(|| format!("{of} {name} not found"));
         let listed = ingress.list("/spec/tls");
         for tls in listed.iter().chain(listed.is_empty().then_some(&Value::Null)) {
             let name = tls["secretName"].as_str().unwrap_or("");
@@ -102,11 +102,14 @@ pub async fn run(cluster: Arc<MemberContext>) {
             let tended =
                 tokio::time::timeout(LONGEST_ORDER, tend(&cluster, secret(&key.0, &key.1), wish, ingress))
                     .await;
-            *turn =
-                tended.unwrap_or_else(|_| Err("the authority takes too long".into())).unwrap_or_else(|why| {
+            *turn = tended
+                .unwrap_or_else(|_| Err("the certificate authority timed out".into()))
+                .unwrap_or_else(|why| {
                     let pause = PAUSES_S[(*failures).min(PAUSES_S.len() - 1)];
-                    let message =
-                        format!("No new certificate for Secret {:?}, next try in {pause} s: {why}", key.1);
+                    let message = format!(
+                        "Failed to obtain a certificate for Secret {:?}, retrying in {pause} s: {why}",
+                        key.1
+                    );
                     Report::warning(kind("Ingress"), ingress, "OrderFailed", &message).send_later(&cluster);
                     *failures += 1;
                     clock::wall().as_second() + pause
@@ -127,7 +130,7 @@ async fn tend(
     ingress: &Object,
 ) -> Result<i64, Failure> {
     if wish.names.is_empty() || place.name.is_empty() {
-        return Err("spec.tls must name hosts and a secretName".into());
+        return Err("spec.tls must specify hosts and a secretName".into());
     }
     let (issuer, home) = wish.issuer.clone()?;
     let (server, now) = (issuer["server"].as_str().unwrap_or(""), clock::wall().as_second());
@@ -140,7 +143,7 @@ async fn tend(
     }
     if let Some(name) = wish.names.iter().find(|name| name.starts_with('*')) {
         return Err(format!(
-            "{name} needs the challenge DNS-01, which skein does not have: list the names one by one"
+            "{name} requires the DNS-01 challenge, which skein does not support: list each host name instead"
         )
         .into());
     }
@@ -159,11 +162,12 @@ async fn tend(
     };
     let data = account.order(&wish.names, publish).await?;
     let due = acme::due(&Object(json!({"data": data})), &wish.names, server).filter(|due| now < *due);
-    let due =
-        due.ok_or("the new certificate is for other names, or old already: is this machine's clock right?")?;
+    let due = due.ok_or(
+        "the new certificate is for other names or is already due for renewal: check this node's clock",
+    )?;
     write(cluster, place, server, &data, false).await?;
     let message = format!(
-        "Secret {} has a new certificate; it is renewed at {}",
+        "Secret {} has a new certificate; it will be renewed at {}",
         place.name,
         jiff::Timestamp::from_second(due)?
     );

@@ -1,6 +1,7 @@
-//! Who answers for the backends of Ingresses.
+//! Resolves Ingress backends to endpoints.
 //!
-//! Decides as for services' addresses: pods of dead machines get nothing, those of suspected ones only when nobody else is left.
+//! As with Services, pods on dead nodes get no traffic, and pods on suspected nodes get it only if no others
+//! are left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,8 +107,10 @@ impl Backends {
     /// The service's key, the port, and its external name: with one it need not list the port.
     fn port(&self, namespace: &str, name: &str, wanted: &str) -> Result<(Key, &Value, &str), String> {
         let key = keys::object(kind("Service"), namespace, name).into_bytes();
-        let (ports, outside) =
-            self.services.get(&key).ok_or_else(|| format!("There is no Service {name} in {namespace}"))?;
+        let (ports, outside) = self
+            .services
+            .get(&key)
+            .ok_or_else(|| format!("Service {name} not found in namespace {namespace}"))?;
         let is_it = |port: &&Value| {
             port["protocol"] != "UDP"
                 && (port["name"] == wanted || port["port"].as_u64() == wanted.parse().ok())
@@ -116,7 +119,7 @@ impl Backends {
         Ok((
             key,
             port.ok_or_else(|| {
-                format!("Service {name} has no port {wanted}: name a port of the Service, not of its pods")
+                format!("Service {name} has no port {wanted}: use a port of the Service, not of its pods")
             })?,
             outside,
         ))

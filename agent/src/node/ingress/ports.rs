@@ -1,4 +1,5 @@
-//! What the proxy takes of this machine: threads of its own, two ports, half of the descriptors at most, and a file for its log.
+//! The Ingress proxy's resources on this node: its threads, two ports, its log file, and at most half of the
+//! file descriptors.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -37,8 +38,9 @@ impl Ports {
     pub fn want(&mut self, cluster: &MemberContext, has_ingresses: bool) {
         self.is_wanted = has_ingresses && cluster.config.is_ingress;
         if self.is_wanted && self.running.is_none() {
-            self.running =
-                start(cluster).inspect_err(|error| tracing::error!(%error, "the proxy cannot start")).ok();
+            self.running = start(cluster)
+                .inspect_err(|error| tracing::error!(%error, "the Ingress proxy cannot start"))
+                .ok();
         }
     }
 
@@ -64,15 +66,17 @@ impl Ports {
             .filter(|(served, _)| served.as_ref().is_none_or(JoinHandle::is_finished))
         {
             let bound = match publisher(view, me, port) {
-                Some(pod) => Err(format!("pod {pod} publishes it")),
-                None => ingress::bind(([0; 4], port).into())
-                    .map_err(|error| format!("{}; 'ss -ltnp' shows who has it", error.kind())),
+                Some(pod) => Err(format!("pod {pod} uses it as a host port")),
+                None => ingress::bind(([0; 4], port).into()).map_err(|error| {
+                    format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
+                }),
             };
             match bound {
                 Ok(listener) => *served = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443))),
                 Err(why) => {
-                    state =
-                        Listening::Hindered(format!("Port {port} of {me} is served once it is free: {why}"))
+                    state = Listening::Hindered(format!(
+                        "Port {port} on {me} will be served once it is free: {why}"
+                    ))
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! The addresses of this node's pods, out of the node's blocks.
+//! Allocates pod IP addresses from this node's blocks.
 //!
-//! Decides which address a pod gets: the next in turn, so that one that was given back rests for as long as the block allows.
-//! What was given is kept in the run directory, which lives exactly as long as the sandboxes do.
+//! Allocation is round-robin, so a released address is reused as late as possible. Allocations are saved in
+//! the run directory, which has the same lifetime as the sandboxes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -31,7 +31,7 @@ fn for_pods(block: Ipv4Net) -> std::ops::Range<Ipv4Addr> {
 /// No address can be given.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    #[error("all addresses of {0}, this node's part of the network, are in use")]
+    #[error("all addresses in {0}, this node's block of the network, are in use")]
     Exhausted(Ipv4Net),
     #[error("{}: {cause}", path.display())]
     Record { path: PathBuf, cause: std::io::Error },

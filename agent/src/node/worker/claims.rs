@@ -1,6 +1,6 @@
-//! Directories of PersistentVolumes on this machine: made for the first pod, found by all others, removed with their claim.
+//! The directories of PersistentVolumes on this node: created for the first pod, and removed with the claim.
 //!
-//! Decides where a pod's claims lie here. It must not remove a directory that the cluster has not made, nor make one again that is lost.
+//! A directory that skein did not create is never removed, and a lost one is never recreated.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(30);
 const BINDING: Duration = Duration::from_secs(1);
 
 fn volumes() -> &'static Kind {
-    Kind::by_name("PersistentVolume").expect("PersistentVolume is a row of the table of kinds")
+    Kind::by_name("PersistentVolume").expect("PersistentVolume is a built-in kind")
 }
 
 fn target(name: &str) -> Target<'_> {
@@ -100,7 +100,7 @@ fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
         .ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" not found"))?;
     let volume = get("PersistentVolume", "", object.text("/spec/volumeName"));
     let volume = volume.filter(|volume| volume.text("/spec/claimRef/uid") == object.uid());
-    volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" has no volume yet"))
+    volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" is not bound yet"))
 }
 
 /// Whether a pod on this node mounts the claim, or its object is unknown.
@@ -140,7 +140,7 @@ async fn make_ready(cluster: &MemberContext, volume: &Object, group: Option<u32>
     let own = path.clone();
     let made = clock::blocking(move || make(Path::new(&own), is_new, group)).await;
     made.map_err(|error| error.to_string())?.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => format!("{path} is not there: mount its disk or bring it back from a backup. Deleting the claim gives its data up"),
+        io::ErrorKind::NotFound => format!("{path} does not exist: mount its disk or restore it from a backup. Deleting the claim abandons its data"),
         _ => format!("{path}: {error}"),
     })?;
     if is_new {
@@ -217,11 +217,14 @@ async fn remove_all(cluster: &Arc<MemberContext>) -> bool {
                 let free = |volume: &Object| Ok(with_finalizer(volume, false));
                 let freed =
                     cluster.objects.change(target(volume.name()), WriteOptions::default(), free).await;
-                info!(volume = volume.name(), path, "removed the directory of a volume whose claim is gone");
+                info!(
+                    volume = volume.name(),
+                    path, "removed the directory of a volume whose claim was deleted"
+                );
                 freed.is_ok()
             }
             Err(error) => {
-                warn!(volume = volume.name(), path, %error, "the directory of a volume cannot be removed");
+                warn!(volume = volume.name(), path, %error, "cannot remove the directory of a volume");
                 let message = format!("{path} on {}: {error}", cluster.name());
                 Report::warning(volumes(), &volume, "VolumeFailedDelete", &message).send(cluster).await;
                 false
@@ -237,7 +240,7 @@ fn remove(path: &Path) -> io::Result<()> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
     let mut points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
     if let Some(point) = points.find(|point| Path::new(point).starts_with(path)) {
-        return Err(io::Error::other(format!("something is mounted at {point}: unmount it")));
+        return Err(io::Error::other(format!("a file system is mounted at {point}: unmount it")));
     }
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -1,6 +1,6 @@
-//! A container's environment: what its document says, its ConfigMaps, its pod's own fields, the services beside it.
+//! Builds a container's environment from its spec, ConfigMaps, pod fields and the Services in its namespace.
 //!
-//! Decides names and values, and which wins. What is missing is named.
+//! Defines their precedence. An error names the source that is missing.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub fn environment(
         let kinds = [("configmap", "configMapRef"), ("secret", "secretRef")];
         let Some((kind, reference)) = kinds.iter().find_map(|(kind, field)| Some((kind, source.get(field)?)))
         else {
-            let what = "envFrom with anything but configMapRef and secretRef".into();
+            let what = "envFrom with a source other than configMapRef or secretRef".into();
             return Err(SpecError::Unsupported { what });
         };
         let name = reference["name"].as_str().unwrap_or("");
@@ -124,7 +124,7 @@ fn value_from(
         return match found.remove(&key).map(String::from_utf8) {
             Some(Ok(value)) => Ok(Some(value)),
             Some(Err(_)) => Err(SpecError::Invalid(format!(
-                "key {key} of {kind} {name} is no text: use it as a file, not as a variable"
+                "key {key} of {kind} {name} is not text: mount it as a file instead of using it as an environment variable"
             ))),
             None if is_optional => Ok(None),
             None => Err(SpecError::NoKey { kind, name, key }),
@@ -291,7 +291,7 @@ mod tests {
     fn a_secret_is_told_in_variables_as_far_as_it_is_text() {
         let of = |key: &str| json!({"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": key}}}]});
         assert!(env_of(of("p")).unwrap().contains(&("A".into(), "hunter2".into())));
-        assert!(env_of(of("b")).unwrap_err().to_string().contains("use it as a file"));
+        assert!(env_of(of("b")).unwrap_err().to_string().contains("mount it as a file"));
         assert_eq!(env_of(of("x")).unwrap_err().to_string(), "secret \"s\" has no key \"x\"");
     }
 

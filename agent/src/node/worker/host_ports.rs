@@ -1,6 +1,5 @@
-//! Host ports: ports of the machine that lead to one of its pods.
-//!
-//! Decides which of a pod's can be had. What cannot is refused by name, never ignored. It must not open any: netfabric does.
+//! Validates a pod's host ports, which `netfabric` then opens. An unsupported host port is reported as an
+//! error, never ignored.
 
 use std::net::Ipv4Addr;
 
@@ -60,9 +59,7 @@ fn mapping(port: &Value, host_port: u16, own: OwnPorts) -> Result<PortMapping, S
         PortProtocol::Udp => vec![own.mesh, netfabric::VXLAN_PORT],
     };
     if needed.contains(&host_port) {
-        let why = format!(
-            "hostPort {host_port} is a port that skein itself needs on every machine: choose another one"
-        );
+        let why = format!("hostPort {host_port} is reserved for skein on every node: choose another port");
         return Err(SpecError::Invalid(why));
     }
     let container_port = number("containerPort", &port["containerPort"])?
@@ -76,7 +73,7 @@ fn number(field: &str, value: &Value) -> Result<Option<u16>, SpecError> {
         return Ok(None);
     }
     let number = value.as_u64().and_then(|number| u16::try_from(number).ok());
-    let number = number.ok_or_else(|| SpecError::Invalid(format!("{field} {value} is not a port")))?;
+    let number = number.ok_or_else(|| SpecError::Invalid(format!("{field} {value} is not a valid port")))?;
     Ok(Some(number).filter(|number| *number > 0))
 }
 
@@ -128,21 +125,18 @@ mod tests {
                 json!({"containerPort": 1, "hostPort": 2, "hostIP": "fd00::1"}),
                 "hostPort 2 with hostIP fd00::1 is not supported",
             ),
-            (
-                json!({"containerPort": 1, "hostPort": 6443}),
-                "hostPort 6443 is a port that skein itself needs",
-            ),
+            (json!({"containerPort": 1, "hostPort": 6443}), "hostPort 6443 is reserved for skein"),
             (
                 json!({"containerPort": 1, "hostPort": 7443, "protocol": "UDP"}),
-                "hostPort 7443 is a port that skein itself needs",
+                "hostPort 7443 is reserved for skein",
             ),
             (
                 json!({"containerPort": 1, "hostPort": 4789, "protocol": "UDP"}),
-                "hostPort 4789 is a port that skein itself needs",
+                "hostPort 4789 is reserved for skein",
             ),
-            (json!({"containerPort": 1, "hostPort": 70_000}), "hostPort 70000 is not a port"),
-            (json!({"containerPort": 1, "hostPort": -1}), "hostPort -1 is not a port"),
-            (json!({"containerPort": 70_000, "hostPort": 2}), "containerPort 70000 is not a port"),
+            (json!({"containerPort": 1, "hostPort": 70_000}), "hostPort 70000 is not a valid port"),
+            (json!({"containerPort": 1, "hostPort": -1}), "hostPort -1 is not a valid port"),
+            (json!({"containerPort": 70_000, "hostPort": 2}), "containerPort 70000 is not a valid port"),
         ] {
             let said = of(json!([port])).unwrap_err();
             assert!(said.contains(words), "{said}");

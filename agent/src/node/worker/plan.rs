@@ -1,6 +1,5 @@
-//! What to do next for one pod of this node, as a pure function of what should be and what is.
-//!
-//! Decides starts, restarts with back-off, stops and removal. It must not read clocks or touch anything.
+//! Computes the next action for a pod on this node (start, restart with back-off, stop or remove) as a pure
+//! function of its desired and actual state.
 
 use api::{Object, containers};
 use serde_json::Value;

@@ -1,6 +1,7 @@
-//! The task of one pod: looks, asks [`plan`], acts, reports; again when something changed.
+//! The reconciliation loop of one pod: observes its state, carries out [`plan`] and reports the status, on
+//! every change.
 //!
-//! Decides only how long to wait after an action failed. It must not act without the plan.
+//! Failed actions are retried after a delay.
 
 mod admission;
 mod around;
@@ -95,7 +96,7 @@ enum ActError {
     #[error("{0}")]
     Sandbox(String),
     /// Nothing failed, but there is more to wait for.
-    #[error("its image is on its way")]
+    #[error("waiting for the pod's image")]
     Coming,
     #[error("{message}")]
     Container { name: String, reason: &'static str, message: String },
@@ -324,9 +325,9 @@ impl PodTask {
             Step::Sandbox if let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) => {
                 self.sandbox_or_reason(pod).await
             }
-            Step::Sandbox => self.sandbox(pod.ok_or_else(|| failed("the pod is gone"))?).await,
+            Step::Sandbox => self.sandbox(pod.ok_or_else(|| failed("the pod was removed"))?).await,
             Step::Start { container, attempt } => {
-                let pod = pod.ok_or_else(|| failed("the pod is gone"))?.clone();
+                let pod = pod.ok_or_else(|| failed("the pod was removed"))?.clone();
                 self.start(&pod, container, *attempt).await
             }
             Step::Discard { container } => {
@@ -375,7 +376,7 @@ impl PodTask {
             let local = fabric::local_pod(&spec, address, netns);
             let began = clock::millis();
             self.cluster.fabric.attach(local).await.map_err(|error| refused(&error))?;
-            debug!(pod = %self.title(), took_ms = clock::millis().saturating_sub(began), "attached to the network");
+            debug!(pod = %self.title(), took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
         }
         self.attached = true;
         Ok(())
@@ -424,7 +425,7 @@ impl PodTask {
             }
             // Recorded by the runtime as this attempt's exit: the plan sees it.
             Err(runtime::StartError::CannotRun(exit)) => {
-                info!(pod = pod.name(), container = name, message = %exit.message, "cannot run");
+                info!(pod = pod.name(), container = name, message = %exit.message, "container cannot run");
                 let message = format!("Error: container {name} cannot run: {}", exit.message);
                 Report::warning(pods(), pod, "Failed", &message).send_later(&self.cluster);
                 Ok(())
@@ -452,7 +453,7 @@ impl PodTask {
         }
         if !current.finalizers().is_empty() {
             // Somebody still has to see it go; the change that takes the last finalizer away wakes this task.
-            return Err(failed(format!("waits for finalizers {}", current.finalizers().join(", "))));
+            return Err(failed(format!("waiting for finalizers {}", current.finalizers().join(", "))));
         }
         let plan = TransactionBuilder::new()
             .expect_revision(&target.key(), entry.mod_revision().0)

@@ -1,7 +1,8 @@
-//! The probes of one pod's containers: when each is due, and what its results mean.
+//! Schedules a pod's probes, and derives from their results which containers are started, are ready or must
+//! be restarted.
 //!
-//! Decides who counts as started and ready, and who is restarted. It must not read clocks or probe anything
-//! (`super::probing` does); times are milliseconds of one clock that never jumps.
+//! This is a synchronous core: `super::probing` runs the probes, and times are milliseconds of a monotonic
+//! clock.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Probing a container once: over HTTP, gRPC or TCP from the node, or by a command inside. Hooks are carried out in the same ways.
+//! Runs one probe or lifecycle hook: HTTP, gRPC or TCP from the node, or a command in the container.
 //!
-//! Decides what a success is, as Kubernetes has it. It must not decide what follows ([`super::probes`]).
+//! Success is defined as in Kubernetes. [`super::probes`] acts on the result.
 
 mod grpc;
 pub(crate) mod tls;
@@ -37,7 +37,7 @@ pub struct Target {
 pub async fn once(cluster: &Arc<MemberContext>, target: &Target) -> Result<(), String> {
     let seconds = target.probe["timeoutSeconds"].as_u64().unwrap_or(1).max(1);
     let timed = tokio::time::timeout(Duration::from_secs(seconds), act(cluster, target)).await;
-    timed.unwrap_or_else(|_| Err(format!("no answer within {seconds} s")))
+    timed.unwrap_or_else(|_| Err(format!("no response within {seconds} s")))
 }
 
 /// Does what a probe, or the handler of a hook, describes; for as long as that takes.
@@ -59,7 +59,8 @@ pub async fn act(cluster: &Arc<MemberContext>, target: &Target) -> Result<(), St
 
 async fn connect(target: &Target, at: &Value) -> Result<TcpStream, String> {
     let host = at["host"].as_str().filter(|host| !host.is_empty()).unwrap_or(&target.address);
-    let port = port(&target.container, &at["port"]).ok_or_else(|| format!("no port {}", at["port"]))?;
+    let port =
+        port(&target.container, &at["port"]).ok_or_else(|| format!("port {} not found", at["port"]))?;
     TcpStream::connect((host, port)).await.map_err(|error| format!("{host}:{port}: {error}"))
 }
 
@@ -135,7 +136,7 @@ async fn exec(cluster: &Arc<MemberContext>, target: &Target) -> Result<(), Strin
     let said = async { (out.kept().await, err.kept().await) };
     let said = tokio::time::timeout(Duration::from_millis(200), said).await;
     let said = said.map(|(out, err)| format!("{} {}", text(out), text(err)));
-    Err(format!("the command ended with code {code}: {}", said.unwrap_or_default().trim()))
+    Err(format!("the command exited with code {code}: {}", said.unwrap_or_default().trim()))
 }
 
 /// Reads one output of a command. Dropped, it closes its end: a probe that is over holds nothing, whatever still writes.

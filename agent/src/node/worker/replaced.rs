@@ -1,7 +1,8 @@
-//! Pods that the cluster gave up while this node was unreachable. They still run here and get a normal, graceful stop.
+//! Tracks pods that the cluster gave up while this node was unreachable. They are still running here, and are
+//! stopped gracefully.
 //!
-//! Their objects are gone, so this keeps a copy of each until it has stopped, and holds back new pods that would share its name or
-//! volumes. Must not stop anything.
+//! Their objects are gone, so this module keeps a copy of each until it has stopped, and delays new pods that
+//! would share its name or volumes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What the worker and all its pod tasks share: a way to wake each task, and the pods that were replaced.
+//! State shared by the worker and its pod tasks: a way to wake each task, and the pods that were replaced.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,6 @@
-//! From a pod's document to what the runtime is told.
+//! Translates a pod spec into the runtime's container spec: environment, mounts, limits and user.
 //!
-//! Decides environment, mounts, limits and identity of a container. What this release cannot do is refused by name, never ignored.
+//! An unsupported field is reported as an error, never ignored.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -103,7 +103,7 @@ fn sysctls(pod: &Object) -> Result<BTreeMap<String, String>, SpecError> {
         match is_own(&name, pod) {
             true => Ok((name, sysctl["value"].as_str().unwrap_or("").to_string())),
             false => Err(SpecError::Invalid(format!(
-                "the sysctl {name} is the whole machine's: set it there; a pod may set those of namespaces of its own, net.* and kernel.shm* among them"
+                "the sysctl {name} affects the whole node: set it on the node. A pod may set only namespaced sysctls, such as net.* and kernel.shm*"
             ))),
         }
     });

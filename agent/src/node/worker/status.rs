@@ -1,6 +1,5 @@
-//! The status of a pod as its node sees it (`PodStatus` of the Kubernetes API).
-//!
-//! Decides phase, conditions and container states. It must not decide what to do next ([`super::plan`]).
+//! Computes a pod's `PodStatus`: phase, conditions and container states. The next action is computed in
+//! [`super::plan`].
 
 use std::collections::BTreeMap;
 

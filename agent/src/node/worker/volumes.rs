@@ -1,6 +1,7 @@
-//! A container's mounts: where each comes from, and the files of those that are made of other objects.
+//! Resolves a container's volume mounts, and generates the files of volumes that are projected from other
+//! objects.
 //!
-//! Decides sources and files. What this release does not have is refused by name.
+//! An unsupported volume type is reported as an error.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ pub fn mounts(
     wanted
         .map(|mount| {
             let name = mount["name"].as_str().unwrap_or("");
-            let volume = find(pod, name).ok_or_else(|| SpecError::Invalid(format!("no volume {name}")))?;
+            let volume =
+                find(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
             let given = |field: &str| mount[field].as_str().filter(|path| !path.is_empty());
             let sub_path = given("subPathExpr").map(|path| expanded(path, env));
             Ok(Mount {

@@ -1,4 +1,4 @@
-//! Making copies and keeping the holder lists true: for a new image, for a drain, and continuously on the leader.
+//! Copies images and keeps their holder lists accurate: for a new image, for a drain, and continuously on the leader.
 //!
 //! Carries out what [`super::plan`] decides. Each record is written only if it has not changed since it was surveyed, so the leader
 //! and other nodes can do this at the same time.
@@ -43,9 +43,9 @@ const DRAIN_ROUND_MS: u64 = 2_000;
 /// A new image has too few copies to be acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    #[error("no other live machine took a copy")]
+    #[error("the image could not be copied to a second node")]
     OneCopy,
-    #[error("this node is cordoned and no schedulable node took a copy")]
+    #[error("this node is cordoned and the image could not be copied to a schedulable node")]
     OnlyCordoned,
 }
 

@@ -1,4 +1,4 @@
-//! What operators are told about copies: images with too few, and the data that only one node has.
+//! Reports for operators: images with too few copies, and the data that only one node has.
 //!
 //! The types are the JSON of the `/skein/v1` responses; the agent and the command line share their wording.
 
@@ -115,7 +115,7 @@ impl LastCopies {
             ),
             (
                 &self.unconfirmed_images,
-                "may have the last copy of these images; their other holders do not answer",
+                "may have the last copy of these images; the other nodes that have them are unreachable",
             ),
             (
                 &self.volumes,

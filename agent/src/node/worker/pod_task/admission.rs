@@ -1,6 +1,6 @@
-//! Whether a pod may run on this node now: its lease, the pod that it replaces, and its host ports.
+//! Checks whether a pod may run on this node now: its lease, the pod that it replaces, and its host ports.
 //!
-//! Must not decide who has a lease (`control::fencing` does) or what runs next ([`plan`] does).
+//! `control::fencing` grants the leases, and [`plan`] decides what runs next.
 
 use api::{Object, containers, keys};
 use control::fencing;

@@ -1,4 +1,5 @@
-//! What a pod's containers see of the cluster: looked up when one starts, and again when ConfigMaps change.
+//! Looks up the cluster objects that a pod's containers use, when a container starts and when ConfigMaps
+//! change.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -80,7 +81,7 @@ impl PodTask {
         let containers = spec::weights(&pod);
         let all = containers.iter().map(|(_, shares)| shares).sum();
         if let Err(error) = self.cluster.runtime.weigh(&self.uid, all, containers).await {
-            warn!(pod = pod.name(), %error, "its share of the processor stays as it was");
+            warn!(pod = pod.name(), %error, "cannot update the pod's CPU weight");
         }
     }
 
@@ -99,7 +100,7 @@ impl PodTask {
                 continue;
             }
             if let Err(error) = self.show(pod, &container.name, &found).await {
-                warn!(pod = pod.name(), %error, "a volume's files could not be replaced");
+                warn!(pod = pod.name(), %error, "cannot update the files of a volume");
             }
         }
     }

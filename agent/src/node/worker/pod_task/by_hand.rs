@@ -1,6 +1,6 @@
-//! Containers that somebody starts by hand, as with docker, and waits for.
+//! Handles Docker-style containers, for whose start a user is waiting.
 //!
-//! Decides when a failure is told in the container's state, which ends that wait: what passes in a moment is not.
+//! A failure to start is reported in the container's state, which ends the wait, unless it is transient.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -80,7 +80,7 @@ impl PodTask {
         let target = Target { kind: pods(), namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
         if let Err(error) = self.cluster.objects.delete(target, &options).await {
-            warn!(pod = %self.title(), %error, "it has ended and could not be removed");
+            warn!(pod = %self.title(), %error, "cannot remove the exited container");
         }
     }
 }
@@ -101,13 +101,13 @@ fn refusal(port: &Value) -> Option<String> {
     };
     match error.kind() {
         ErrorKind::AddrInUse if matches!(number, 80 | 443) => Some(format!(
-            "port {number} is in use by Ingresses ('skein agent --no-ingress' frees it) or by another program: 'ss -tlpn' there says which"
+            "port {number} is in use by the Ingress proxy ('skein agent --no-ingress' frees it) or by another program: run 'ss -tlpn' on the node to see which"
         )),
         ErrorKind::AddrInUse => Some(format!(
-            "port {number} is in use by a program of the machine: choose another one; 'ss -tulpn' there names the program"
+            "port {number} is in use by another program on the node: choose another port, or find the program with 'ss -tulpn' on the node"
         )),
         ErrorKind::AddrNotAvailable => {
-            Some(format!("{address} is no address of the machine: leave it out of -p"))
+            Some(format!("{address} is not an address of the node: remove it from -p"))
         }
         _ => None,
     }

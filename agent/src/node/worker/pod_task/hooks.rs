@@ -1,6 +1,5 @@
-//! What a container has done to it after its start and before its stop, and the stop itself.
-//!
-//! Decides how long each may take. It must not decide who is stopped ([`plan`] does).
+//! Runs a container's `postStart` and `preStop` hooks and stops the container, each with its timeout.
+//! [`plan`] decides which containers stop.
 
 use std::time::Duration;
 

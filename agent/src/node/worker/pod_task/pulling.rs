@@ -1,6 +1,7 @@
-//! Which image a container starts from.
+//! Chooses the image that a container starts from.
 //!
-//! Decides that a container of `skein run` keeps its image; for other pods, by the pull policy, whether a registry is asked, and when one that failed is asked again. It must not know how images come.
+//! A container created by `skein run` keeps its image. For other pods, the pull policy determines whether to
+//! contact the registry, and failed pulls are retried with a back-off.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -156,8 +157,9 @@ impl PodTask {
             (Err(error), None) => {
                 let Some(known) = known else { return Err(error) };
                 if let ImageError::NotPulled { why, .. } = error {
-                    let message =
-                        format!("Image \"{reference}\" is used as the cluster has it, newer or not: {why}");
+                    let message = format!(
+                        "Using the cluster's copy of image \"{reference}\", which may be outdated: {why}"
+                    );
                     Report::normal(pods(), pod, "Pulled", &message).send_later(&self.cluster);
                 }
                 known
@@ -244,10 +246,10 @@ impl PodTask {
             }
             let why = match (&opened, secret) {
                 (Err(error), _) => error.to_string(),
-                (_, None) => "there is none of this name in the pod's namespace".into(),
-                (_, Some(_)) => "it holds no .dockerconfigjson or .dockercfg that can be read".into(),
+                (_, None) => "it does not exist in the pod's namespace".into(),
+                (_, Some(_)) => "it has no valid .dockerconfigjson or .dockercfg".into(),
             };
-            useless.push(format!("The pull secret {name} is of no use: {why}"));
+            useless.push(format!("Cannot use the image pull secret {name}: {why}"));
         }
         (keys, useless)
     }
@@ -259,7 +261,7 @@ impl PodTask {
             return own.to_vec();
         }
         let account = Some(pod.text("/spec/serviceAccountName")).filter(|name| !name.is_empty());
-        let kind = Kind::by_name("ServiceAccount").expect("ServiceAccount is a row of the table of kinds");
+        let kind = Kind::by_name("ServiceAccount").expect("ServiceAccount is a built-in kind");
         let key = keys::object(kind, pod.namespace(), account.unwrap_or("default"));
         let account =
             self.cluster.store.view().get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());

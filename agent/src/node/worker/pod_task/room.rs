@@ -1,6 +1,5 @@
-//! How much a pod's emptyDir volumes on disk hold, where they have a `sizeLimit`.
-//!
-//! Decides when it is looked, and what is too much. A pod without a limit costs nothing.
+//! Periodically checks a pod's disk-backed `emptyDir` volumes against their `sizeLimit`. Volumes without a
+//! limit are not measured.
 
 use std::sync::Arc;
 use std::time::Duration;

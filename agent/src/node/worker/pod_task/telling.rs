@@ -1,6 +1,4 @@
-//! What people are told of a pod: its status, and events where something goes wrong.
-//!
-//! Decides when something is told again. It must not decide what the status says ([`status`] does).
+//! Writes a pod's status, as computed by [`status`], and records events about its failures.
 
 use std::time::Duration;
 
@@ -74,7 +72,7 @@ impl PodTask {
             return;
         }
         if let Err(error) = self.write_status(pod, &status).await {
-            warn!(pod = pod.name(), %error, "the pod's status could not be written; tried again at its next change");
+            warn!(pod = pod.name(), %error, "cannot write the pod's status; retrying on its next change");
             // Not lost: the next look finds the difference again.
             self.wake.notify_one();
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -109,7 +107,7 @@ impl PodTask {
         let status = self.status(&ended, state.as_ref());
         match self.write_status(pod, &status).await {
             Ok(()) => Report::warning(pods(), pod, reason, message).send_later(&self.cluster),
-            Err(error) => warn!(pod = pod.name(), %error, "the pod's end could not be written"),
+            Err(error) => warn!(pod = pod.name(), %error, "cannot write the pod's final status"),
         }
         let mut object = self.pod.clone();
         let is_told = |pod: &Option<Object>| pod.as_ref().is_none_or(plan::leaves);
@@ -142,6 +140,6 @@ impl PodTask {
                 Err(error) => return Err(failed(error)),
             }
         }
-        Err(failed("other writes were faster eight times in a row"))
+        Err(failed("the write conflicted with other writes eight times in a row"))
     }
 }

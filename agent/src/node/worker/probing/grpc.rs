@@ -1,6 +1,6 @@
-//! gRPC's health check: `grpc.health.v1.Health/Check`, of a service or of the whole server.
+//! The gRPC health check, `grpc.health.v1.Health/Check`, for one service or the whole server.
 //!
-//! Two messages of one field each: a library for them would be longer.
+//! Its two messages have one field each, so they are encoded by hand.
 
 use http_body_util::{BodyExt, Full};
 use hyper::Request;

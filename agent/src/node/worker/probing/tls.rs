@@ -1,4 +1,4 @@
-//! TLS towards a container that is probed: any certificate does, as with Kubernetes. A probe asks whether somebody answers, not who.
+//! TLS for probes. As in Kubernetes, the container's certificate is not verified.
 
 use std::sync::Arc;
 

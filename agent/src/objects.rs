@@ -1,6 +1,7 @@
-//! Objects over the store: get, list, create, update, patch, delete, with admission and optimistic concurrency.
+//! API objects on top of the store: get, list, create, update, patch and delete, with admission and
+//! optimistic concurrency.
 //!
-//! Decides what a write becomes before it is proposed and what its refusal means to the client. It must not know HTTP.
+//! Turns writes into transactions, and rejected transactions into API errors. Independent of HTTP.
 
 pub(crate) mod admission;
 mod budget;
@@ -203,7 +204,9 @@ impl Objects {
                 Err(error) => return Err(write_error(error)),
             }
         }
-        Err(ApiError::Unavailable("other writes were faster eight times in a row; try again".into()))
+        Err(ApiError::Unavailable(
+            "the write conflicted with other writes eight times in a row; try again".into(),
+        ))
     }
 
     /// A view in which the namespace can be created in; the local one may lag behind another machine's.
@@ -295,8 +298,11 @@ impl Objects {
                 if attempt == 0 {
                     continue;
                 }
-                let why =
-                    format!("its uid is {}, not {}: it was deleted and made anew", old.uid(), asked.uid());
+                let why = format!(
+                    "the object's uid is {}, not {}: it was deleted and recreated",
+                    old.uid(),
+                    asked.uid()
+                );
                 return Err(target.conflict_because(&why));
             }
             let mut new = asked;
@@ -330,7 +336,7 @@ impl Objects {
                 Err(error) => return Err(write_error(error)),
             }
         }
-        Err(target.conflict_because("other writes were faster eight times in a row; try again"))
+        Err(target.conflict_because("the write conflicted with other writes eight times in a row; try again"))
     }
 }
 
@@ -354,7 +360,7 @@ pub(crate) fn decoded(
     let (version, name) = (body["apiVersion"].as_str().unwrap_or(""), body["kind"].as_str().unwrap_or(""));
     if (!version.is_empty() && version != kind.api_version()) || (!name.is_empty() && name != kind.kind) {
         return Err(ApiError::BadRequest(format!(
-            "{name} in version \"{version}\" cannot be handled as a {}: this path takes {} {}",
+            "{name} in version \"{version}\" cannot be handled as a {}: this path accepts {} {}",
             kind.kind,
             kind.api_version(),
             kind.kind
@@ -396,7 +402,7 @@ fn check_identity(kind: &Kind, namespace: &str, name: Option<&str>, object: &Obj
 
 pub fn no_leader() -> ApiError {
     ApiError::Unavailable(
-        "no leader answered within 3 s: this machine may be cut off from the majority; see 'skein cluster status'".into(),
+        "no leader responded within 3 s: this node may be cut off from the quorum; see 'skein cluster status'".into(),
     )
 }
 
@@ -407,7 +413,7 @@ pub fn write_error(error: TransactError) -> ApiError {
         TransactError::Unknown | TransactError::NoRoom(_) => ApiError::OutcomeUnknown(error.to_string()),
         TransactError::Refused(why) => ApiError::Unavailable(why),
         TransactError::CompareFailed { .. } => {
-            ApiError::Unavailable("another write was faster; try again".into())
+            ApiError::Unavailable("the write conflicted with another write; try again".into())
         }
     }
 }

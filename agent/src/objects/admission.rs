@@ -1,6 +1,7 @@
-//! Admission: what the server itself puts into an object before it is validated and stored.
+//! Admission: sets server-managed metadata and restricts what a client may change, before an object is
+//! validated and stored.
 //!
-//! Decides server-set metadata, and what a client may change. What single kinds need beyond that is a row of [`super::rules`].
+//! Rules for specific kinds are in [`super::rules`].
 
 use api::kinds::Kind;
 use api::{Object, defaults, duration};

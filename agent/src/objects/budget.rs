@@ -1,7 +1,7 @@
-//! Whether an eviction may take a pod: its PodDisruptionBudget says so.
+//! Checks an eviction against the status of the pod's PodDisruptionBudget.
 //!
-//! Decides by the budget's status, and lowers what that allows: in the transaction that takes the pod, so that of several evictions at once
-//! only so many succeed. It must not count pods; the controllers do.
+//! The budget is decremented in the transaction that evicts the pod, so concurrent evictions cannot exceed
+//! it.
 
 use api::errors::ApiError;
 use api::kinds::Kind;
@@ -66,7 +66,7 @@ fn judge(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Object>, ApiEr
 
 /// The answer where others took a pod, or its budget, again and again.
 pub fn contended() -> ApiError {
-    ApiError::Disruption("Other evictions were faster.".into())
+    ApiError::Disruption("The eviction conflicted with other evictions.".into())
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
-//! Deletion: at once, after a grace period, or when the last finalizer is gone.
-//!
-//! Decides which of these it is. It must not delete dependents; the garbage collector does.
+//! Deletes an object immediately, after a grace period, or when its last finalizer is removed. Dependents are
+//! left to the garbage collector.
 
 use api::errors::{ApiError, deleted_status};
 use api::kinds::Kind;
@@ -180,7 +179,9 @@ fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOpti
     if let Some(wanted) = &options.resource_version
         && Some(wanted.as_str()) != object.resource_version()
     {
-        return Err(target.conflict_because("Precondition failed: the object has another resourceVersion"));
+        return Err(
+            target.conflict_because("Precondition failed: the object has a different resourceVersion")
+        );
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Events: what happened to an object, for people (`kubectl describe`, `skein events`).
+//! Records events, as shown by `kubectl describe` and `skein events`.
 //!
-//! Decides their form and that equal ones are counted instead of repeated. An event that cannot be written is lost, on purpose.
+//! A repeated event increments a count. Recording is best effort: an event that cannot be written is dropped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Holds: a copy of the record of every image that a container is pinned to, stored under the image's digest.
 //!
-//! Decides that a hold is written in the transaction that creates the container, so no later write of an image's name can
-//! lose the image. What becomes of a hold afterwards is decided in `node/disks/pinned.rs`.
+//! A hold is written in the transaction that creates the container, so a later change to the image's tag
+//! cannot lose the image. `node/disks/pinned.rs` manages holds from then on.
 
 use api::kinds::KINDS;
 use api::{Object, containers, keys};

@@ -1,6 +1,4 @@
-//! Lists: a collection of one revision, filtered, in pages and pieces.
-//!
-//! Decides which objects belong to it and where the next page begins.
+//! Lists the objects of a collection at one revision, with filtering, pagination and chunking.
 
 use api::errors::ApiError;
 use api::kinds::Kind;

@@ -1,4 +1,4 @@
-//! Namespaces: what every cluster has of them, and what may be made in one.
+//! The default namespaces, and the check that objects may be created in a namespace.
 
 use api::errors::ApiError;
 use api::kinds::Kind;
@@ -13,7 +13,7 @@ pub const FIRST: [&str; 4] = ["default", "kube-system", "kube-public", "kube-nod
 
 /// The row of namespaces.
 pub fn row() -> &'static Kind {
-    Kind::by_name("Namespace").expect("Namespace is a row of the table of kinds")
+    Kind::by_name("Namespace").expect("Namespace is a built-in kind")
 }
 
 pub fn prepare(object: &mut Object) {

@@ -1,6 +1,5 @@
-//! Networks and address pools: ranges that nothing else has.
-//!
-//! Decides which range and VXLAN id a network gets, what overlaps, and that neither goes while it is used.
+//! Admission for networks and address pools: assigns ranges and VXLAN IDs, rejects overlaps, and prevents
+//! deletion while in use.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -45,7 +44,7 @@ pub fn allocate(
     }
     if others.len() >= MOST_NETWORKS {
         let why = format!(
-            "a cluster has {MOST_NETWORKS} networks at most: 'skein network prune' removes unused ones"
+            "a cluster can have at most {MOST_NETWORKS} networks: remove unused ones with 'skein network prune'"
         );
         return Err(ApiError::Forbidden(why));
     }
@@ -53,7 +52,7 @@ pub fn allocate(
     taken.extend(
         subnets
             .iter()
-            .map(|(link, subnet)| (range_of(*subnet), format!("{subnet} on this machine's {link}"))),
+            .map(|(link, subnet)| (range_of(*subnet), format!("{subnet} on this node's interface {link}"))),
     );
     let clash = |cidr: Ipv4Net| taken.iter().find(|(range, _)| overlap(range, &range_of(cidr)));
     if object.text("/spec/cidr").is_empty() {
@@ -61,8 +60,9 @@ pub fn allocate(
         let free = private
             .map(|[a, b]| Ipv4Net::around([a, b, 0, 0].into(), 16))
             .find(|cidr| clash(*cidr).is_none());
-        let free =
-            free.ok_or_else(|| refused(object, "cidr", "no private /16 is free: give a range (--subnet)"))?;
+        let free = free.ok_or_else(|| {
+            refused(object, "cidr", "no private /16 is free: specify a range with --subnet")
+        })?;
         object.set(&["spec", "cidr"], json!(free.to_string()));
     }
     let owner = |vni: i64| others.iter().find(|other| i64::from(other.vni) == vni);
@@ -73,16 +73,12 @@ pub fn allocate(
         );
     }
     if let Some(other) = owner(object.int("/spec/vni")) {
-        return Err(refused(object, "vni", &format!("is that of network {}", other.name)));
+        return Err(refused(object, "vni", &format!("is already used by network {}", other.name)));
     }
     // Validation says what is wrong with it.
     let Ok(cidr) = object.text("/spec/cidr").parse() else { return Ok(plan) };
     if let Some((_, whose)) = clash(cidr) {
-        return Err(refused(
-            object,
-            "cidr",
-            &format!("overlaps {whose}: choose another range, or leave it out"),
-        ));
+        return Err(refused(object, "cidr", &format!("overlaps {whose}: choose another range, or omit it")));
     }
     let machines = members::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
     if object.0["spec"].get("blockSize").is_none() {
@@ -92,7 +88,7 @@ pub fn allocate(
         Some(room) => Err(refused(
             object,
             "cidr",
-            &format!("has room for {room} of {machines} machines: choose a larger range"),
+            &format!("has addresses for only {room} of {machines} nodes: choose a larger range"),
         )),
         None => Ok(plan),
     }
@@ -107,16 +103,16 @@ pub fn allocate_pool(
     let (mut taken, had) =
         (taken(view, pool.name()), old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>());
     taken.extend(
-        needed.iter().map(|address| {
-            (*address..=*address, format!("{address}, a router or name server of this machine"))
-        }),
+        needed
+            .iter()
+            .map(|address| (*address..=*address, format!("{address}, a gateway or DNS server of this node"))),
     );
     let mut new = balancer::ranges(pool).filter(|range| !had.contains(range));
     match new.find_map(|range| taken.iter().find(|(other, _)| overlap(&range, other))) {
         Some((_, whose)) => Err(refused(
             pool,
             "addresses",
-            &format!("overlaps {whose}: a pool has addresses that nothing else uses"),
+            &format!("overlaps {whose}: an address pool must contain only unused addresses"),
         )),
         None => turn(view),
     }
@@ -162,7 +158,7 @@ pub fn own_subnets() -> Vec<(String, Ipv4Net)> {
 
 fn turn(view: &View) -> Result<TransactionBuilder, ApiError> {
     if view.version() < version::NETWORKS {
-        let why = "networks and address pools need all machines upgraded: 'skein cluster status' shows which are not";
+        let why = "networks and address pools require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
     Ok(TransactionBuilder::new()
@@ -172,13 +168,13 @@ fn turn(view: &View) -> Result<TransactionBuilder, ApiError> {
 
 /// All addresses that have a use in the cluster, without those of one pool, and what it is.
 fn taken(view: &View, but_pool: &str) -> Vec<(Range, String)> {
-    let mut taken = vec![(range_of(SERVICES), format!("the addresses of services ({SERVICES})"))];
+    let mut taken = vec![(range_of(SERVICES), format!("the Service range ({SERVICES})"))];
     for Network { name, cidr, .. } in networks(view) {
         taken.push((range_of(cidr), format!("network {name} ({cidr})")));
     }
     for member in members::in_view(view) {
         if let IpAddr::V4(address) = member.address.ip() {
-            taken.push((address..=address, format!("the address of machine {} ({address})", member.name)));
+            taken.push((address..=address, format!("the address of node {} ({address})", member.name)));
         }
     }
     for pool in all(view, "AddressPool").filter(|pool| pool.name() != but_pool) {

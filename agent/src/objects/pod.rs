@@ -1,4 +1,4 @@
-//! Pods: their first status, how long they have to end, and what they say of it.
+//! API rules for pods: their initial status, their grace period, and the condition that records an eviction.
 
 use api::{Object, duration, first_status};
 use jiff::Timestamp;

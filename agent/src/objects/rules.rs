@@ -1,6 +1,6 @@
-//! What the server does with objects of single kinds, beyond what it does with all: a row for each such kind, a file for its functions.
+//! The table of kind-specific API rules, whose functions are in one file per kind.
 //!
-//! Decides nothing itself. Nobody else in [`crate::objects`] asks which kind it has.
+//! No other code in [`crate::objects`] branches on the kind.
 
 use api::cron::SINCE;
 use api::errors::ApiError;

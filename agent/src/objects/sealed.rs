@@ -1,7 +1,8 @@
-//! What the store holds of Secrets: their content, and their annotations, in which clients repeat it, are encrypted; all else is as in any
-//! object, so that who owns it, selects it or removes it need not open it.
+//! Encrypts Secrets at rest (docs/formats/keyring.md).
 //!
-//! Decides the stored form (docs/formats/keyring.md). It must not be asked for other kinds' objects than those that rules name.
+//! The data is encrypted, and so are the annotations, because clients copy the data into them. Other metadata
+//! stays readable, so ownership, selectors and deletion work without the key. Only for kinds whose rules ask
+//! for it.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +64,7 @@ impl Opener {
         let opened = opened.map_err(|error| {
             let name = format!("{}/{}", object.namespace(), object.name());
             ApiError::Internal(format!(
-                "the content of {name} cannot be read: {error}. Delete it and make it anew"
+                "the content of {name} cannot be read: {error}. Delete it and create it again"
             ))
         })?;
         let parts: Map<String, Value> = serde_json::from_slice(&opened).unwrap_or_default();
@@ -145,7 +146,7 @@ mod tests {
         let entry = Object::from_slice(&stored).unwrap();
         assert_eq!(opener(1).open(entry.clone()).unwrap(), secret("s"));
         assert!(
-            opener(2).open(entry.clone()).unwrap_err().to_string().contains("Delete it and make it anew")
+            opener(2).open(entry.clone()).unwrap_err().to_string().contains("Delete it and create it again")
         );
         let mut moved = entry;
         moved.set(&["metadata", "name"], json!("t"));

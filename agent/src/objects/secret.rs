@@ -1,4 +1,4 @@
-//! Secrets: text that is given as text becomes data.
+//! Merges a Secret's `stringData` into its `data`.
 
 use api::Object;
 use base64::Engine;

@@ -1,6 +1,6 @@
-//! Services: their cluster address and node ports, which no other service has.
+//! Allocates the cluster IPs and node ports of Services.
 //!
-//! Decides which are given. Each is a record in the store; a transaction that takes one expects its absence.
+//! Each allocation is a record in the store, created by a transaction that requires it to be absent.
 
 use api::Object;
 use api::balancer::HOLDER;
@@ -152,7 +152,9 @@ fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Res
         .filter(|octets| usable(*octets))
         .map(|o| format!("{}.{}.{}.{}", o[0], o[1], o[2], o[3]))
         .find(|address| free(address))
-        .ok_or_else(|| ApiError::Internal("all addresses of the service range 10.43.0.0/16 are taken".into()))
+        .ok_or_else(|| {
+            ApiError::Internal("all addresses in the service range 10.43.0.0/16 are allocated".into())
+        })
 }
 
 /// The first 256 addresses are kept for the cluster's own (API, DNS).
@@ -203,7 +205,7 @@ fn choose_ports(
                 let found = (0..span)
                     .map(|step| NODE_PORTS.start() + (start + step) % span)
                     .find(|n| !taken.contains(n) && free(*n));
-                found.ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are taken".into()))?
+                found.ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are allocated".into()))?
             }
         };
         taken.push(chosen);

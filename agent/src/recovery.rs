@@ -1,9 +1,10 @@
-//! Going on after the majority of the voters is lost for good: `skein cluster recover`.
+//! Recovery from permanent quorum loss: `skein cluster recover`.
 //!
-//! Decides, from what the survivors say, whether there is anything to recover, who has the newest log, and what an operator must
-//! declare destroyed first. It must not touch a store: that is done at the next start ([`carry_out`]), from a written order, so that a
-//! power cut in the middle changes nothing. Old members are brought over by [`bring_over`].
-//! A survivor that voted opens the keyring as before; after one that never did it is opened with the recovery key (`crate::keyring`).
+//! Determines from the surviving nodes' reports whether recovery is needed, which node has the newest log,
+//! and which voters the operator must declare lost. The store is not modified here: the decision is saved as
+//! an order that [`carry_out`] executes at the next start, so a power failure is harmless. [`bring_over`]
+//! moves the other nodes to the new cluster epoch. A surviving voter can still open the keyring; if recovery
+//! starts from a node that never voted, the recovery key is needed (`crate::keyring`).
 
 pub(crate) mod backup;
 pub(crate) mod bring_over;
@@ -111,34 +112,39 @@ pub fn following(own: &Survivor, voters: &[Vec<String>], theirs: &[Began]) -> Fo
 /// Nothing is done, and why.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
-    #[error("nothing to recover: {0} hears a leader that a majority confirms; see 'skein cluster status'")]
+    #[error(
+        "nothing to recover: {0} is in contact with a leader that has a quorum; see 'skein cluster status'"
+    )]
     Led(String),
     #[error(
-        "nothing to recover: {0} of {1} voters answer, which is a majority; they elect a leader by themselves within a second or two"
+        "nothing to recover: {0} of {1} voters are reachable, which is a quorum; they will elect a leader within a few seconds"
     )]
     Majority(usize, usize),
     #[error(
-        "these voters cannot be reached: {0}. One that still runs somewhere would be a second cluster: make sure that each is destroyed or switched off for good, then add {1}"
+        "these voters cannot be reached: {0}. If one is still running, it would form a second cluster: make sure that each is destroyed or permanently powered off, then add {1}"
     )]
     Unreached(String, String),
     #[error(
-        "{0} answers, and follows another recovery with the same number: each made a cluster of its own. Decide which one stays, and run 'skein node reset' on the machines of the other"
+        "{0} is reachable and belongs to a different recovery with the same epoch number, so there are now \
+         two clusters. Decide which one to keep, and run 'skein node reset' on the nodes of the other"
     )]
     Parallel(String),
-    #[error("{0} was declared lost and answers: leave it out of --lost")]
+    #[error("{0} was declared lost but is reachable: remove it from --lost")]
     Answers(String),
-    #[error("{0} is no member: 'skein node ls' lists them")]
+    #[error("{0} is not a cluster member: list the nodes with 'skein node ls'")]
     Unknown(String),
     #[error(
-        "{0} begins the new cluster epoch now: the others follow by themselves; watch 'skein cluster status'"
+        "{0} is starting the new cluster epoch, and the other nodes will follow automatically; watch 'skein cluster status'"
     )]
     Begins(String),
     #[error(
-        "{0} was told to begin the new cluster epoch and does not answer. Give it some seconds, and see to it that its agent runs; a second one that begins would be a second cluster. If it is destroyed or switched off for good, add --lost {0}"
+        "{0} was asked to start the new cluster epoch and is not responding. Wait a few seconds and make \
+         sure that its agent is running; starting the epoch on another node would create a second cluster. \
+         If it is destroyed or permanently powered off, add --lost {0}"
     )]
     Awaited(String),
     #[error(
-        "{0} is in cluster epoch {1} already: this machine joins it by itself within seconds. If that epoch has no leader, run this there"
+        "{0} is already in cluster epoch {1}: this node will join it automatically within seconds. If that epoch has no leader, run this command on that node"
     )]
     NewerEpoch(String, u64),
 }
@@ -229,7 +235,7 @@ fn unreached(voter: &String, members: &[String]) -> String {
         return voter.clone();
     }
     format!(
-        "{voter} (the id of a voter that is no member any more: it was removed, or its machine taken back under a new id, and nobody had its place yet)"
+        "{voter} (the ID of a voter that is no longer a member: it was removed or rejoined under a new ID, and had not been replaced yet)"
     )
 }
 
@@ -296,7 +302,7 @@ mod tests {
             judge(0, &voters, &names(&["a", "b", "c"]), &[survivor("a", (3, 100))], &names(lost))
         };
         let refused = judged(&["b"]).unwrap_err().to_string();
-        assert!(refused.contains("no member any more") && refused.contains("--lost 0123"), "{refused}");
+        assert!(refused.contains("no longer a member") && refused.contains("--lost 0123"), "{refused}");
         assert_eq!(judged(&["b", gone]).unwrap().lost, ["b", gone]);
     }
 

@@ -1,7 +1,8 @@
-//! Backups of the whole state: on demand, and by a schedule on every voter's own disk.
+//! Backups of the cluster state, on demand and on a schedule to each voter's disk, and the pruning of old
+//! ones.
 //!
-//! Decides when one is due and which old ones go. Must not put anything into a backup that the store does not hold: the keyring is in
-//! it as it is there, sealed (`crate::keyring`), and a restore makes a new CA.
+//! A backup contains only what the store holds. The keyring stays sealed (`crate::keyring`), and a restore
+//! creates a new CA.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,7 +54,7 @@ impl Schedule {
             new.keep = keep as usize;
         }
         if !(1..=1_000).contains(&new.keep) {
-            return Err(format!("{} backups cannot be kept: say 1 to 1000", new.keep));
+            return Err(format!("cannot keep {} backups: use a number from 1 to 1000", new.keep));
         }
         Ok(new)
     }
@@ -66,7 +67,7 @@ impl Schedule {
 }
 
 fn seconds(text: &str) -> Result<u64, String> {
-    let wrong = || format!("\"{text}\" is no time: say 30m, 6h, 1d or off");
+    let wrong = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
     let unit = text.chars().last().ok_or_else(wrong)?;
     let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| wrong())?;
     let factor = match unit {
@@ -108,7 +109,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
 
 /// Whether the cluster has what every cluster has: the first backup is not of nothing.
 fn is_begun(view: &View) -> bool {
-    let namespaces = Kind::by_name("Namespace").expect("Namespace is a row of the table of kinds");
+    let namespaces = Kind::by_name("Namespace").expect("Namespace is a built-in kind");
     view.get(keys::object(namespaces, "", "default").as_bytes()).is_some()
 }
 
@@ -153,14 +154,14 @@ impl Shelf {
         }
         let Some(view) = newest.await else {
             warn!(
-                "the scheduled backup waits: this machine does not know the newest state, as no majority of the voters answers, or it is still catching up"
+                "the scheduled backup is postponed: this node's state may be outdated, because there is no quorum or it is still catching up"
             );
             return false;
         };
         let made = self.add(id, view, now).await;
         match &made {
-            Ok(path) => info!(path = %path.display(), "backup made"),
-            Err(error) => warn!(%error, "no backup could be made"),
+            Ok(path) => info!(path = %path.display(), "backup created"),
+            Err(error) => warn!(%error, "backup failed"),
         }
         for old in surplus(self.list(), schedule.keep, now) {
             let _ = std::fs::remove_file(self.path(old));
@@ -202,7 +203,7 @@ fn has_room(directory: &Path, bytes: u64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{} has {free} bytes free, and a backup wants twice its size, {needed}: make room, or keep fewer ('skein cluster backups --keep')",
+        "{} has {free} bytes free, but a backup needs {needed} (twice its size): free up space, or keep fewer backups ('skein cluster backups --keep')",
         directory.display()
     ))
 }

@@ -1,7 +1,7 @@
-//! Brings members of an older cluster epoch into the new one.
+//! Moves nodes from an older cluster epoch to the new one.
 //!
-//! Decides who is told (members that have not said that they are in the new epoch) and who obeys: only a machine that hears no leader of its own
-//! epoch, for a majority that works must not be talked out of its state. Must not delete anything: the old store is kept.
+//! The epoch is announced to every node that has not confirmed it. A node follows only if its own epoch has
+//! no leader, so a working quorum never loses its state. The old store is kept.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -51,9 +51,11 @@ pub async fn told(cluster: &Arc<MemberContext>, from: NodeId, epoch: u64, member
     if epoch != own && number(epoch) == number(own) {
         warn!(
             epoch = number(epoch),
-            "another recovery made an epoch of the same number without this machine: nothing is taken from it"
+            "a different recovery created an epoch with the same number without this node: ignoring it"
         );
-        return Response::Refused("this machine follows another recovery with the same number".into());
+        return Response::Refused(
+            "this node belongs to a different recovery with the same epoch number".into(),
+        );
     }
     if epoch <= own {
         return Response::InEpoch(own);
@@ -64,9 +66,9 @@ pub async fn told(cluster: &Arc<MemberContext>, from: NodeId, epoch: u64, member
     if members.iter().all(|member| member.node_id() != cluster.me()) {
         warn!(
             epoch = number(epoch),
-            "the cluster goes on without this machine: 'skein node reset' makes it a stranger that can join again"
+            "the recovered cluster does not include this node: run 'skein node reset' and join again"
         );
-        return Response::Refused("this machine is not on that list".into());
+        return Response::Refused("this node is not on the new epoch's member list".into());
     }
     if cluster.leaving_epoch.swap(true, std::sync::atomic::Ordering::SeqCst) {
         return Response::Done;
@@ -78,28 +80,28 @@ pub async fn told(cluster: &Arc<MemberContext>, from: NodeId, epoch: u64, member
         if led.is_some() {
             warn!(
                 epoch = number(epoch),
-                "told of a newer cluster epoch while this one has a leader: refused"
+                "rejected a newer cluster epoch because the current one has a leader"
             );
             cluster.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }
         if let Err(why) = judged {
-            warn!(epoch = number(epoch), "does not join the new cluster epoch: {why}");
+            warn!(epoch = number(epoch), "not joining the new cluster epoch: {why}");
             *cluster.refused_epoch.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
             cluster.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }
         // Where its new store has no room it could not even start; here it keeps its pods and their network.
         if let Err(error) = Stores::below(&cluster.config.data).has_room_for_another() {
-            warn!(%error, "cannot join the new cluster epoch yet; tried again when it is told next");
+            warn!(%error, "cannot join the new cluster epoch yet; retrying on its next announcement");
             cluster.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }
-        info!(epoch = number(epoch), "joins the new cluster epoch");
+        info!(epoch = number(epoch), "joining the new cluster epoch");
         match carry_out::give(&cluster.config.data, &Order::Follow { epoch, members }) {
             Ok(()) => restart_soon(|| {}),
             Err(error) => {
-                warn!(%error, "the new epoch could not be written down; tried again when it is told next");
+                warn!(%error, "cannot save the new cluster epoch; retrying on its next announcement");
                 cluster.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             }
         }
@@ -110,7 +112,10 @@ pub async fn told(cluster: &Arc<MemberContext>, from: NodeId, epoch: u64, member
 /// Whether this machine's epoch is over, by [`following`]. `Err`: it stays, and why.
 async fn is_left_behind(cluster: &MemberContext, from: NodeId) -> Result<(), String> {
     let Ok(Response::Survey(text)) = cluster.mesh.request(from, Request::Survey).await else {
-        return Err("who told it did not say how that one began; it is asked again when it tells next".into());
+        return Err(
+            "the announcing node did not report how the epoch started; retrying on its next announcement"
+                .into(),
+        );
     };
     let theirs: Survivor = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
     let own = survey::own_if(cluster, false).await.ok_or("the store has stopped")?;
@@ -118,13 +123,15 @@ async fn is_left_behind(cluster: &MemberContext, from: NodeId) -> Result<(), Str
         Following::Whole => Ok(()),
         Following::Newer => {
             warn!(
-                "the new cluster epoch began without the last changes that are here; they stay in the old store, which is kept"
+                "the new cluster epoch lacks this node's latest changes; they remain in the old store, which is kept"
             );
             Ok(())
         }
         Following::Not { from, voters } => Err(format!(
-            "it began without changes that are here, and {} were not declared lost: they may go on by themselves. If they do not exist any more and those changes may be given up, \
-             'skein node reset' here, and join again; if this machine's state is to go on, reset {from} and those that followed it",
+            "the new epoch lacks changes that this node has, and {} were not declared lost, so they may \
+             still be running. If they no longer exist and the changes can be discarded, run 'skein node \
+             reset' here and join again; to keep this node's state instead, reset {from} and the nodes that \
+             followed it",
             voters.join(", "),
         )),
     }

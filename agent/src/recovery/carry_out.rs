@@ -1,8 +1,8 @@
-//! A written order to begin or to follow a new cluster epoch, carried out before the store is opened.
+//! Executes a saved order to start or join a new cluster epoch. Must run before the store is opened.
 //!
-//! Decides the steps and that each may be repeated after a power cut: a new store is made aside and whole, the old one is kept as
-//! `store/log.epoch-N`, the identity says the new epoch, the new store takes its place, and the order goes last. Must not run while a
-//! replica has the store open.
+//! Every step can be repeated after a power failure: build the new store separately, keep the old one as
+//! `store/log.epoch-N`, write the new epoch to the identity, move the new store into place, and finally
+//! delete the order.
 
 use std::path::{Path, PathBuf};
 
@@ -57,7 +57,7 @@ pub enum OrderError {
     #[error("{0}")]
     Rescue(#[from] raft_store::rescue::RescueError),
     #[error(
-        "the new cluster epoch is begun on this machine, and this kept it from the last steps: {0}. They are tried again at each start of the agent"
+        "the new cluster epoch has started on this node, but its last steps failed: {0}. They are retried each time the agent starts"
     )]
     Begun(Box<OrderError>),
 }
@@ -102,12 +102,12 @@ pub fn carry_out(data: &Path, identity: &mut Identity) -> Result<(), OrderError>
             return Err(OrderError::Begun(Box::new(cause)));
         }
         Err(cause) => {
-            error!(%cause, "the new cluster epoch could not be begun; this machine goes on in the old one");
+            error!(%cause, "cannot start the new cluster epoch; this node stays in the old one");
             // First: a full disk has room again.
             let _ = std::fs::remove_dir_all(stores.next());
             let said = format!("{}: {cause}", api::duration::rfc3339(clock::wall()));
             if let Err(error) = identity::write_durably(&failed_path(data), said.as_bytes()) {
-                error!(%error, "this could not be written down: 'skein cluster recover' will not say it");
+                error!(%error, "cannot save the failure: 'skein cluster recover' will not report it");
             }
             let _ = std::fs::remove_file(&path);
         }
@@ -137,7 +137,7 @@ fn follow_order(
         }
         Identity { epoch: order.epoch(), ..identity.clone() }.save(data)?;
         identity.epoch = order.epoch();
-        info!(epoch = number(order.epoch()), ?kept, "a new cluster epoch; the store of the old one is kept");
+        info!(epoch = number(order.epoch()), ?kept, "entered a new cluster epoch; the old store is kept");
     }
     if leads && !stores.log().exists() {
         stores.take_next()?;

@@ -1,7 +1,7 @@
-//! Whose turn it is to begin a new cluster epoch: two that begin, each by itself, would be two clusters.
+//! Ensures that only one node starts a new cluster epoch, because two would create two clusters.
 //!
-//! Decides who may be awaited in the place of whom. A machine that begins takes the turn at every survivor first; each writes down whom it awaits, so that
-//! a restart does not forget it, and says so when it is asked. Must not decide that somebody is lost: an operator does.
+//! That node first claims the recovery on every survivor. Each survivor saves the claim, so that it outlasts
+//! a restart, and reports it when asked. Only an operator can declare the claiming node lost.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub struct Awaited {
 
 /// The turn is this machine's, and not one's own.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} is about to begin the new cluster epoch")]
+#[error("{0} is about to start the new cluster epoch")]
 pub struct Taken(String);
 
 /// Whom this machine awaits.
@@ -54,7 +54,7 @@ impl RecoveryClaim {
         // A full disk is not to stand in the way of what may mend it: then this machine knows it until it is started again.
         if let Err(error) = identity::write_durably(&self.path, &serde_json::to_vec(next).unwrap_or_default())
         {
-            warn!(%error, awaited = %next.name, "whom this machine awaits could not be written down");
+            warn!(%error, awaited = %next.name, "cannot record which node is to start the new cluster epoch");
         }
         *awaited = Some(next.clone());
         Ok(())

@@ -1,7 +1,8 @@
-//! Whether all replicas still hold the same: the leader asks for their marks about once a minute and compares.
+//! Verifies that all replicas have the same state: about once a minute, the leader collects their checksums
+//! and compares them with [`raft_store::consistency`].
 //!
-//! Decides how a difference is told ([`raft_store::consistency`] decides whether there is one). It writes nothing while there is none, and
-//! must not repair anything: which copy is right is for people to say.
+//! A difference is reported but never repaired, because only an operator can say which copy is right.
+//! Otherwise nothing is written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,6 +71,8 @@ async fn tell(cluster: &Arc<MemberContext>, Difference { node, index }: Differen
 
 fn message(name: &str, index: u64) -> String {
     format!(
-        "the store of {name} differs from the others' at log index {index}, which must never be: what it shows may be wrong. Keep a copy of its data directory for the report; then run 'skein node rm {name}' on another member, 'skein node reset' on {name}, and join again"
+        "the store of {name} differs from the other nodes' at log index {index}. This should never happen, \
+         and the node may serve wrong data. Keep a copy of its data directory for a bug report, then run \
+         'skein node rm {name}' on another node and 'skein node reset' on {name}, and join it again"
     )
 }

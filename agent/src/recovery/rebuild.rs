@@ -1,9 +1,9 @@
-//! A machine whose store cannot be trusted any more comes back by itself: as a new member of its name, with its pods.
+//! Automatically rejoins a node whose store cannot be trusted, under a new identity but with the same name
+//! and pods.
 //!
-//! Decides when that may be tried, and from the others' answers what comes next. What the old identity has promised, and what its disk has
-//! lost of that, is nobody's to know; so the old one leaves for good and a new key takes its place. The leader decides whether it may
-//! ([`admission`]). Nothing of the old store is deleted: it is kept as `store/log.set-aside-TIME`. Must not be used where no other member is:
-//! an only voter stops and says what to do.
+//! The store may have lost Raft votes or acknowledged writes, so the old identity is retired and a new key
+//! replaces it, if the leader agrees ([`admission`]). The old store is kept as `store/log.set-aside-TIME`.
+//! This requires other nodes: a sole voter stops with instructions instead.
 
 pub(crate) mod admission;
 mod asking;
@@ -38,19 +38,17 @@ pub enum RebuildError {
     Pki(#[from] PkiError),
     #[error(transparent)]
     Mesh(#[from] MeshError),
-    #[error("no other member is known")]
+    #[error("no other node is known")]
     Alone,
-    #[error("no leader answered within {0} s")]
+    #[error("no leader responded within {0} s")]
     NoLeader(u64),
-    #[error("the cluster refuses it: {0}")]
+    #[error("the cluster rejected the request: {0}")]
     Refused(String),
-    #[error("the cluster's answer makes no sense: {0}")]
+    #[error("invalid response from the cluster: {0}")]
     Answer(String),
     #[error("{0}")]
     Doubled(String),
-    #[error(
-        "another store has been mounted in the place of the one that could not be trusted: the next start looks at that"
-    )]
+    #[error("another store was mounted in place of the untrusted one: it will be checked at the next start")]
     Mounted,
 }
 
@@ -67,7 +65,7 @@ pub fn distrust(error: &StoreError) -> Option<String> {
 /// Writes down that this store is not to be opened again.
 pub fn condemn(stores: &Stores, why: &str) {
     if let Err(error) = identity::write_durably(&stores.untrusted(), why.as_bytes()) {
-        error!(%error, "this could not be written down: the next start will find it out again");
+        error!(%error, "cannot mark the store as untrusted: the next start will detect the problem again");
     }
 }
 
@@ -84,10 +82,7 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
     if others.is_empty() {
         return Err(RebuildError::Alone);
     }
-    warn!(
-        why,
-        "this machine's store cannot be trusted: it asks the others to take it back under a new identity"
-    );
+    warn!(why, "this node's store cannot be trusted: asking to rejoin under a new identity");
     let key = new_key(&config.data)?;
     let stores = Stores::below(&config.data);
     let found = stores.place();
@@ -104,7 +99,7 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
     // Goes aside with the store.
     condemn(&stores, why);
     finish(&config.data)?;
-    info!(old = %me.node_id(), new = %welcome.member.node_id(), "taken back under a new identity");
+    info!(old = %me.node_id(), new = %welcome.member.node_id(), "rejoined the cluster under a new identity");
     Ok(welcome)
 }
 
@@ -129,7 +124,7 @@ pub fn finish(data: &Path) -> Result<(), RebuildError> {
     }
     let aside = format!("set-aside-{}", clock::wall().as_second());
     if let Some(kept) = Stores::below(data).put_aside(&aside)? {
-        info!(kept = %kept.display(), "the old store is put aside");
+        info!(kept = %kept.display(), "moved the old store aside");
     }
     for name in [identity::STORE_SEEN, identity::MEMBERS, KEY] {
         let _ = fs::remove_file(member.join(name));

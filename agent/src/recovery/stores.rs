@@ -1,7 +1,7 @@
-//! Where a machine's stores lie: the one in use and those that were put aside, side by side below `DATA/store`.
+//! The layout of `DATA/store`: the active store and those that were moved aside.
 //!
-//! Decides their names. `DATA/store` may be a disk of its own: it is never renamed or removed, and nothing is moved out of it. Whatever is known
-//! of a log (its session, why it is not to be trusted) lies in the log's own directory and so goes where it goes, in one rename.
+//! `DATA/store` may be a separate disk, so it is never renamed or removed, and nothing is moved out of it. A
+//! log's metadata (its session, and why it is untrusted) is in the log's directory, so one rename moves both.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,10 +14,10 @@ use crate::members::identity::{self, IdentityError};
 #[derive(Debug, thiserror::Error)]
 pub enum RoomError {
     #[error(
-        "{} has {free} bytes free, and the new store beside the old one may take {needed}: make room there; older ones (log.*) may go", directory.display()
+        "{} has {free} bytes free, but the new store may need {needed} in addition to the old one: free up space there, for example by deleting older stores (log.*)", directory.display()
     )]
     Full { directory: PathBuf, free: u64, needed: u64 },
-    #[error("whether there is room for another store cannot be told: {0}")]
+    #[error("cannot check the free space for a new store: {0}")]
     Unknown(#[from] io::Error),
 }
 

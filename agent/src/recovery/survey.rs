@@ -1,6 +1,7 @@
-//! Asks the survivors, and gives the order to the one with the newest log.
+//! Queries the surviving nodes, and orders the one with the newest log to start the recovery.
 //!
-//! Decides nothing: [`super::judge`] does, on the machine that is asked and once more on the one that carries it out.
+//! [`super::judge`] makes the decision, first on the node that received the command and again on the one that
+//! executes it.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -24,9 +25,10 @@ use crate::timing;
 const LED: Duration = Duration::from_millis(1_500);
 
 /// What is said where nobody leads and others refuse this machine's key.
-pub const REMOVED: &str = "other machines answer and refuse this one's key. Run 'skein cluster status' there. If it shows a leader, it was removed from the cluster while it was away: do not \
-                           recover here, 'skein node reset' makes it a stranger that can join again. If it shows none, they may have been off when this one joined, and the newer state is \
-                           here: do not reset it, start the others";
+pub const REMOVED: &str = "other nodes are reachable but reject this node's key. Run 'skein cluster status' on one of them. If it \
+ shows a leader, this node was removed from the cluster while it was unreachable: do not recover here, but \
+ run 'skein node reset' and join again. If it shows none, they may have been down when this node joined, \
+ and this node has the newer state: do not reset it, but start the remaining nodes";
 
 /// What this machine says of its own store.
 pub async fn own(cluster: &MemberContext) -> Option<Survivor> {
@@ -85,25 +87,28 @@ pub fn voters(view: &View) -> Vec<Vec<String>> {
 pub enum SurveyError {
     #[error(transparent)]
     Judged(#[from] RecoverError),
-    #[error("{0} has the newest log and does not take the order: {1}")]
+    #[error("{0} has the newest log but refused to start the recovery: {1}")]
     NotTaken(String, String),
     #[error(
-        "{0} has the newest log and was told to begin, but its answer did not come: {1}. It may begin all the same: look at 'skein cluster status' in some seconds, and repeat this only if the epoch is the old one"
+        "{0} has the newest log and was asked to start the recovery, but did not respond: {1}. It may still \
+         start: check 'skein cluster status' in a few seconds, and retry only if the epoch has not changed"
     )]
     Unanswered(String, String),
     #[error(transparent)]
     Room(#[from] RoomError),
-    #[error("{0}; nothing was done, try again in some seconds")]
+    #[error("{0}; nothing was changed, try again in a few seconds")]
     RecoveryClaim(#[from] Taken),
-    #[error("{0} does not confirm that {1} begins: {2}. Nothing was done, try again in some seconds")]
+    #[error(
+        "{0} did not confirm that {1} may start the recovery: {2}. Nothing was changed, try again in a few seconds"
+    )]
     Unconfirmed(String, String, String),
     #[error(transparent)]
     Order(#[from] carry_out::OrderError),
-    #[error("{0} is in cluster epoch {1}, and this machine does not follow: {2}")]
+    #[error("{0} is in cluster epoch {1}, which this node is not joining: {2}")]
     Stays(String, u64, String),
-    #[error("{REMOVED}. If they are lost: {0}")]
+    #[error("{REMOVED}. If those are lost: {0}")]
     Refused(RecoverError),
-    #[error("this machine follows a new cluster epoch already: watch 'skein cluster status'")]
+    #[error("this node is already joining a new cluster epoch: watch 'skein cluster status'")]
     Leaves,
     #[error("the store has stopped")]
     Stopped,
@@ -157,12 +162,12 @@ pub async fn recover(cluster: &MemberContext, lost: &[String], really: bool) -> 
     let order = Request::Recover { lost: lost.to_vec() };
     let taken = match best {
         Some(best) => cluster.mesh.request_for(best, order, timing::RECOVERY_ORDER).await,
-        None => Ok(Response::Refused("it is no member".into())),
+        None => Ok(Response::Refused("the node is not a cluster member".into())),
     };
     match taken {
         Ok(Response::Done) => Ok(answer),
         Ok(Response::Refused(why)) => Err(SurveyError::NotTaken(verdict.best.name, why)),
-        Ok(_) => Err(SurveyError::NotTaken(verdict.best.name, "its answer makes no sense".into())),
+        Ok(_) => Err(SurveyError::NotTaken(verdict.best.name, "the node sent an invalid response".into())),
         Err(error) => Err(SurveyError::Unanswered(verdict.best.name, error.to_string())),
     }
 }
@@ -189,7 +194,7 @@ async fn begin(cluster: &MemberContext, verdict: &Verdict) -> Result<(), SurveyE
     let own = Awaited { name: cluster.name().into(), epoch };
     let held = Held::take(&cluster.recovery_claim, &own, &instead_of)?;
     take_turn_at_others(cluster, verdict, epoch, &instead_of).await?;
-    tracing::warn!(lost = ?verdict.lost, unconfirmed = verdict.unconfirmed, "recovers the cluster from this machine's log");
+    tracing::warn!(lost = ?verdict.lost, unconfirmed = verdict.unconfirmed, "recovering the cluster from this node's log");
     let order = Order::Lead {
         epoch,
         lost: verdict.lost.clone(),
@@ -226,7 +231,7 @@ async fn take_turn_at_others(
             let answer = clock::spawn(async move {
                 match id {
                     Some(id) => mesh.request(id, wish).await.map_err(|error| error.to_string()),
-                    None => Err("it is no member".into()),
+                    None => Err("the node is not a cluster member".into()),
                 }
             });
             (name, answer)
@@ -236,7 +241,7 @@ async fn take_turn_at_others(
         let why = match answer.await {
             Ok(Ok(Response::Done)) => continue,
             Ok(Ok(Response::Refused(why)) | Err(why)) => why,
-            Ok(Ok(_)) => "its answer makes no sense".into(),
+            Ok(Ok(_)) => "the node sent an invalid response".into(),
             Err(error) => error.to_string(),
         };
         return Err(SurveyError::Unconfirmed(name, own.into(), why));
@@ -246,12 +251,14 @@ async fn take_turn_at_others(
 
 /// Another member is about to begin: this one awaits it, and begins nothing itself.
 pub fn told_to_await(cluster: &MemberContext, from: NodeId, epoch: u64, instead_of: &[u64]) -> Response {
-    let Some(member) = cluster.roster.get(from) else { return Response::Refused("it is no member".into()) };
+    let Some(member) = cluster.roster.get(from) else {
+        return Response::Refused("the node is not a cluster member".into());
+    };
     if super::number(epoch) <= super::number(cluster.identity.epoch) {
-        return Response::Refused("it is in that cluster epoch already, or in a newer one".into());
+        return Response::Refused("the node is already in that cluster epoch or a newer one".into());
     }
     if cluster.leaving_epoch.load(Ordering::SeqCst) {
-        return Response::Refused("it is about to leave for another new cluster epoch".into());
+        return Response::Refused("the node is about to join a different new cluster epoch".into());
     }
     match cluster.recovery_claim.take(&Awaited { name: member.name, epoch }, instead_of) {
         Ok(()) => Response::Done,

@@ -1,4 +1,4 @@
-//! Orders on real files, with a power cut between any two steps.
+//! Tests recovery orders on real files, with a power failure between any two steps.
 
 use raft_store::{Command, Input, Millis, Op, ProposalId, Replica, SessionId};
 

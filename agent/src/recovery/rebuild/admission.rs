@@ -1,9 +1,10 @@
-//! The leader's side: a listed member asks to be known by another key from now on.
+//! The leader's side of a rejoin: replaces a member's key on the member list.
 //!
-//! Decides who may: the listed key itself, and only when nobody else has been heard as this member for a while. A copied disk
-//! (`docs/decisions/0211`) could take the original's place otherwise. The record keeps its name, address and block, so that pods and
-//! addresses stay; the old key is refused from then on, and the autopilot takes its vote away and gives it to the new one in due course.
-//! It must not answer before the change is committed.
+//! The request must come from the listed key, and no other agent may have been heard with that identity
+//! recently; otherwise a cloned disk could displace the original (`docs/decisions/0211`). The node keeps its
+//! name, address and address block, so its pods keep their addresses. The old key is rejected from then on,
+//! and the autopilot eventually moves its vote to the new one. The response is sent only after the change is
+//! committed.
 
 use std::sync::{Arc, PoisonError};
 
@@ -37,11 +38,11 @@ pub struct Wish {
 /// It is not done.
 #[derive(Debug, thiserror::Error)]
 enum ReplaceError {
-    #[error("this key is on the member list no more")]
+    #[error("this key is no longer on the member list")]
     NotListed,
-    #[error("two machines were found to run as \"{0}\": remove it with 'skein node rm {0}' first")]
+    #[error("two machines were found running as \"{0}\": remove the node with 'skein node rm {0}' first")]
     Doubled(String),
-    #[error("the new key is another member's")]
+    #[error("the new key belongs to another node")]
     Taken,
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -69,7 +70,7 @@ pub async fn answer(cluster: &Arc<MemberContext>, from: NodeId, wish: Wish) -> R
             TransactError::NoLeader | TransactError::Unknown | TransactError::StaleEpoch(_),
         )) => Response::NotLeader,
         Err(error) => {
-            warn!(%from, %error, "a member is not taken back under a new key");
+            warn!(%from, %error, "rejected a node's request to rejoin under a new key");
             Response::Refused(error.to_string())
         }
     }
@@ -146,14 +147,14 @@ fn known_by(
 }
 
 async fn audit(cluster: &Arc<MemberContext>, old: &Member, new: &Member, why: &str) {
-    info!(name = %old.name, old = %old.node_id(), new = %new.node_id(), why, "taken back under a new identity");
+    info!(name = %old.name, old = %old.node_id(), new = %new.node_id(), why, "a node rejoined under a new identity");
     let Some(kind) = Kind::by_name("Node") else { return };
     let view = cluster.store.view();
     let node =
         view.get(keys::object(kind, "", &old.name).as_bytes()).and_then(|entry| decode_object(entry).ok());
     let Some(node) = node else { return };
     let message = format!(
-        "the store of {} could not be trusted; it was taken back as {} in the place of {}. It said: {why}",
+        "the store of {} could not be trusted; the node rejoined as {}, replacing {}. Reported cause: {why}",
         old.name,
         new.node_id(),
         old.node_id()

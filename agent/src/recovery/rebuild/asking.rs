@@ -1,7 +1,8 @@
-//! Asking the others to be taken back.
+//! The node's side of a rejoin: asks all other nodes once a second, and decides the next step from their
+//! responses.
 //!
-//! Decides from a round of answers what comes next; the driver asks everybody once a second. It asks by the old key, which is on the
-//! member list, and where nobody answers to that by the new one: the leader may have done it, and its answer been lost.
+//! It authenticates with the old key first. If no node responds to that, it tries the new key, because the
+//! leader may have made the change and the response been lost.
 
 use std::time::Duration;
 
@@ -128,7 +129,7 @@ fn answered(next: Next, identity: &Identity, key: &str) -> Result<Identity, Rebu
         Next::Doubled(places) => Err(RebuildError::Doubled(places)),
         Next::GiveUp => Err(RebuildError::NoLeader(timing::TAKEN_BACK.as_secs())),
         Next::Welcome(_) | Next::Again | Next::ByTheOtherKey => {
-            Err(RebuildError::Answer("another cluster's".into()))
+            Err(RebuildError::Answer("it belongs to another cluster".into()))
         }
     }
 }
@@ -160,7 +161,7 @@ async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildErr
     Err(RebuildError::Alone)
 }
 
-#[expect(clippy::disallowed_methods, reason = "driver: all of them are waited for here")]
+#[expect(clippy::disallowed_methods, reason = "driver: all tasks are awaited here")]
 async fn round(mesh: &Mesh, others: &[Member], wish: &Request) -> Vec<Heard> {
     let mut asked = tokio::task::JoinSet::new();
     for other in others {
@@ -176,7 +177,7 @@ async fn round(mesh: &Mesh, others: &[Member], wish: &Request) -> Vec<Heard> {
             Ok((_, Ok(Response::NotYet))) => Heard::NotYet,
             Ok((_, Ok(_))) => Heard::Elsewhere,
             Ok((to, Err(error))) => {
-                debug!(%to, %error, "not reached");
+                debug!(%to, %error, "node is unreachable");
                 Heard::Nothing
             }
             Err(_) => Heard::Nothing,

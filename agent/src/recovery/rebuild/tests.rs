@@ -1,4 +1,4 @@
-//! The machine's side: what is put where, whenever the power goes.
+//! Tests the files that a rejoining node writes, with a power failure at any point.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
-//! The API server: Kubernetes' HTTP API and our own, on port 6443 (TLS) and on a unix socket for root.
+//! The API server: the Kubernetes API and skein's own, on port 6443 (TLS) and on a Unix socket for root.
 //!
-//! Decides who asks and which handler answers. It must not decide what objects become ([`crate::objects`]).
+//! Identifies the caller and routes the request. Object semantics are in [`crate::objects`].
 
 pub(crate) mod certificates;
 mod eviction;
@@ -66,7 +66,8 @@ impl User {
         if other.is_admin() {
             return Ok(other);
         }
-        let why = format!("User \"{}\" may do nothing here: only the group system:masters may", other.name);
+        let why =
+            format!("User \"{}\" is not authorized: only the group system:masters has access", other.name);
         Err(ApiError::Forbidden(why))
     }
 }

@@ -1,9 +1,9 @@
-//! Client certificates of the API: TLS takes any, and whom one names is decided after the handshake.
+//! Authenticates API clients by certificate, after the TLS handshake.
 //!
-//! Decides that only a certificate of the cluster's CA names a user, and only while it is valid. A handshake fails for a wrong
-//! signature, and for a certificate that cannot be read: everybody else is nobody, and reads so in HTTP (401, as Kubernetes
-//! answers). Validity is asked at each request: a watch, `logs -f` or exec that has begun goes on until it ends by itself; a store
-//! stream, which has no requests, is cut off. It must not decide what a user may do.
+//! Only a valid certificate from the cluster's CA identifies a user. The handshake fails only for a bad
+//! signature or an unparsable certificate; other clients are unauthenticated and get HTTP 401, as in
+//! Kubernetes. Validity is checked on each request, so a running watch, `logs -f` or exec outlasts the
+//! certificate. A store stream has no HTTP requests and is closed when the certificate expires.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! Evictions: a pod is asked to leave, and says why it went.
-//!
-//! Decides what of the request is an option of the deletion. It must not decide how a pod ends ([`crate::objects`]).
+//! The pod `eviction` subresource: translates an Eviction into delete options for [`crate::objects`].
 
 use std::sync::Arc;
 
@@ -26,7 +24,7 @@ pub async fn answer(cluster: &Arc<MemberContext>, resource: &Resource, request: 
     // Some clients leave out what the path says.
     let is_other = eviction["kind"].as_str().is_some_and(|kind| kind != "Eviction");
     if is_other || (!said.is_empty() && said != name) {
-        return Err(ApiError::BadRequest(format!("this path takes an Eviction of the pod \"{name}\"")));
+        return Err(ApiError::BadRequest(format!("this path requires an Eviction for the pod \"{name}\"")));
     }
     let mut options = DeleteOptions::from_body(&eviction["deleteOptions"]);
     options.dry_run |= dry_run;

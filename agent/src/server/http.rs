@@ -1,6 +1,4 @@
-//! Bodies, headers and content negotiation.
-//!
-//! Decides how an answer looks on the wire. It must not know resources.
+//! HTTP helpers: bodies, headers and content negotiation.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -187,13 +185,13 @@ pub(super) async fn body_without(silence: Duration, request: Request<Incoming>) 
                 frame.data_ref().into_iter().for_each(|data| bytes.extend_from_slice(data))
             }
             Ok(Some(Err(error))) => {
-                return Err(ApiError::BadRequest(format!("the body broke off: {error}")));
+                return Err(ApiError::BadRequest(format!("cannot read the request body: {error}")));
             }
             Err(_) => {
                 hear_out_beside(body);
                 let got = bytes.len();
                 return Err(ApiError::BadRequest(format!(
-                    "the body is not complete: after {got} bytes nothing came for {silence:?}"
+                    "the request body is incomplete: after {got} bytes, no data arrived for {silence:?}"
                 )));
             }
         }

@@ -1,7 +1,6 @@
-//! Listening: TLS on the API's port, plain on the unix socket.
+//! The API listeners: TLS on the API port, and plain HTTP on the Unix socket.
 //!
-//! Decides who the peer is: over TLS whom its certificate proves ([`super::certificates`]), on the socket root is root. It must
-//! not answer requests.
+//! A TLS peer is identified by its certificate ([`super::certificates`]), and a socket peer by being root.
 
 use std::convert::Infallible;
 use std::fs::{File, TryLockError};
@@ -55,13 +54,14 @@ const CLAIM_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error(
-        "cannot listen on {address} (TCP): {cause}; is another agent running, or the port taken? 'ss -ltnp' shows who has it: end that, and this works"
+        "cannot listen on {address} (TCP): {cause}; another agent or program may be using the port: find it with 'ss -ltnp' and stop it"
     )]
     Port { address: SocketAddr, cause: std::io::Error },
-    #[error("cannot make the socket {path}: {cause}")]
+    #[error("cannot create the socket {path}: {cause}")]
     Socket { path: String, cause: std::io::Error },
     #[error(
-        "another agent runs on this machine and answers at {0}: 'skein cluster status' asks it; end it before another one is started ('systemctl stop skein', if that started it)"
+        "another agent is running on this machine and listening on {0}: query it with 'skein cluster \
+         status', or stop it before you start a new one ('systemctl stop skein' under systemd)"
     )]
     Another(String),
     #[error("setting up TLS failed: {0}")]
@@ -133,7 +133,7 @@ pub fn https(
                         let proved = proved(&stream, &certificates);
                         let place = proved.is_none().then(|| strangers.try_acquire());
                         if let Some(Err(_)) = place {
-                            return debug!(%peer, "too many strangers are connected");
+                            return debug!(%peer, "too many unauthenticated connections");
                         }
                         let admin = proved.as_ref().filter(|proved| proved.user.is_admin());
                         let is_store_stream = stream.get_ref().1.alpn_protocol() == Some(protocol::ALPN);
@@ -142,7 +142,7 @@ pub fn https(
                                 while_valid(admin, store_stream::serve(stream, store)).await;
                             }
                             (Some(_), None) => {
-                                debug!(%peer, "a store stream without the administrator's certificate")
+                                debug!(%peer, "rejected a store stream without the administrator's certificate")
                             }
                             (None, _) => serve_proved(stream, proved, door.handler, door.stranger_time).await,
                         }
@@ -181,7 +181,7 @@ async fn while_valid(proved: &Proved, serving: impl Future<Output = ()>) {
     let left_s = proved.until_s.saturating_add(1).saturating_sub(clock::wall().as_second());
     let left = Duration::from_secs(u64::try_from(left_s).unwrap_or(0));
     if tokio::time::timeout(left, serving).await.is_err() {
-        debug!(user = proved.user.name, "a store stream ended with its certificate");
+        debug!(user = proved.user.name, "closed a store stream because its certificate expired");
     }
 }
 
@@ -262,7 +262,7 @@ where
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(ASK).keep_alive_timeout(ANSWER);
     if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
-        debug!(%error, "connection ended");
+        debug!(%error, "API connection closed");
     }
 }
 

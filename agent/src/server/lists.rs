@@ -1,7 +1,6 @@
-//! Lists on their way to a client, made as it takes them.
+//! Streams list responses at the client's pace. [`crate::objects::list`] selects the objects.
 //!
-//! Decides how a list is written down, and when a client that takes nothing is given up: what a list shows stays in memory until it is
-//! sent. Which objects belong to it is decided in [`crate::objects::list`].
+//! A stalled client is disconnected, because the listed state stays in memory until it is sent.
 
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ pub fn answer(kind: &'static Kind, form: Form, reading: Reading) -> Reply {
             }
             (piece, goes_on) = match writing.piece() {
                 Ok(next) => next,
-                Err(error) => return debug!(%error, "a list broke off"),
+                Err(error) => return debug!(%error, "a list response was interrupted"),
             };
         }
     });

@@ -1,6 +1,4 @@
-//! Requests in an older version of a kind.
-//!
-//! Decides nothing about objects: documents are taken and given in the version of the path, all else is done in today's.
+//! Serves older API versions of a kind by converting requests and responses to and from the current version.
 
 use std::sync::Arc;
 

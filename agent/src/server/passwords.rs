@@ -1,7 +1,7 @@
-//! People who log in with a name and a password, and what they may do with the registry's repositories.
+//! Password authentication, and authorization for the registry's repositories.
 //!
-//! Decides that a repository belongs to the user whose name it begins with; he lets others read or write it. Administrators may do
-//! everything. Passwords are stored as hashes (argon2id) only.
+//! A repository belongs to the user whose name is its prefix, who can grant others read or write access.
+//! Administrators have full access. Passwords are stored only as argon2id hashes.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -103,7 +103,7 @@ impl Passwords {
 }
 
 fn find(view: &View, name: &str) -> Option<Object> {
-    let kind = Kind::by_name("User").expect("User is a row of the table of kinds");
+    let kind = Kind::by_name("User").expect("User is a built-in kind");
     decode_object(view.get(keys::object(kind, "", name).as_bytes())?).ok()
 }
 
@@ -138,7 +138,7 @@ fn may(user: Option<&User>, repository: &str, record: Option<&Object>, right: Ri
 
 /// Whether a user, or somebody unknown, may do that.
 pub fn allows(view: &View, user: Option<&User>, repository: &str, right: Right) -> bool {
-    let kind = Kind::by_name("Repository").expect("Repository is a row of the table of kinds");
+    let kind = Kind::by_name("Repository").expect("Repository is a built-in kind");
     let entry = view.get(keys::object(kind, "", &record_name(repository)).as_bytes());
     may(user, repository, entry.and_then(|entry| decode_object(entry).ok()).as_ref(), right)
 }

@@ -1,6 +1,4 @@
-//! Paths of the API.
-//!
-//! Decides which resource a path names. It must not look at methods or bodies.
+//! Parses an API path into the resource that it names.
 
 use api::errors::ApiError;
 use api::kinds::{Kind, REVIEWS};
@@ -146,7 +144,7 @@ impl Query {
         self.get(name)
             .map(|text| {
                 text.parse()
-                    .map_err(|_| ApiError::BadRequest(format!("{name}: \"{text}\" is not a whole number")))
+                    .map_err(|_| ApiError::BadRequest(format!("{name}: \"{text}\" is not an integer")))
             })
             .transpose()
     }

@@ -1,7 +1,5 @@
-//! Streams of a pod: logs, processes in its containers, connections to its ports. Answered by the agent of the pod's node, whichever agent
-//! was asked.
-//!
-//! Decides where the pod is. It must not interpret bytes.
+//! Pod streams: logs, exec, attach and port forwarding. Any agent accepts the request and relays it to the
+//! pod's node.
 
 mod channels;
 mod client;
@@ -83,7 +81,7 @@ fn choose(pod: &Object, wanted: Option<&str>) -> Result<String, ApiError> {
 pub(crate) fn node_of(cluster: &MemberContext, place: &Place) -> Result<raft_store::NodeId, ApiError> {
     let member = cluster.roster.by_name(&place.node);
     member.map(|member| member.node_id()).ok_or_else(|| {
-        ApiError::Unavailable(format!("node {} is no member of the cluster any more", place.node))
+        ApiError::Unavailable(format!("node {} is no longer a member of the cluster", place.node))
     })
 }
 
@@ -91,7 +89,7 @@ async fn check(receive: &mut RecvStream) -> Result<(), ApiError> {
     match wire::read_frame::<Response>(receive).await {
         Ok(Response::Done) => Ok(()),
         Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),
-        Ok(_) => Err(ApiError::Internal("the pod's node gave an answer that makes no sense".into())),
-        Err(error) => Err(ApiError::Unavailable(format!("the pod's node does not answer: {error}"))),
+        Ok(_) => Err(ApiError::Internal("invalid response from the pod's node".into())),
+        Err(error) => Err(ApiError::Unavailable(format!("the pod's node is unreachable: {error}"))),
     }
 }

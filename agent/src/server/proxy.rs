@@ -1,6 +1,5 @@
-//! `pods/NAME/proxy` and `services/NAME/proxy`: HTTP to what runs in the cluster, by way of the API.
-//!
-//! Decides where a request goes. It must not follow what it is answered.
+//! `pods/NAME/proxy` and `services/NAME/proxy`: proxies HTTP requests through the API server to pods.
+//! Redirects are not followed.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! The cluster's own registry over HTTP: what podman, docker, skopeo and buildah speak, at every machine's port 5000.
+//! The HTTP API of the cluster's registry, on port 5000 of every node, for podman, docker, skopeo and
+//! buildah.
 //!
-//! Decides who is let in ([`super::passwords`]) and how answers look. What there is, and what a manifest needs, decide
-//! [`images::distribution`] and [`crate::node::images`].
+//! [`super::passwords`] controls access. The registry logic is in [`images::distribution`] and
+//! [`crate::node::images`].
 
 mod blobs;
 
@@ -57,7 +58,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
         match listen::bind(address).await {
             Ok(listener) => break listener,
             Err(error) if !std::mem::replace(&mut is_told, true) => {
-                warn!(%error, "this machine is no registry until the port is free; the others are");
+                warn!(%error, "this node does not serve the registry until its port is free; other nodes are not affected");
             }
             Err(_) => {}
         }
@@ -67,7 +68,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
     let handler: Handler = Arc::new(move |user, request| Box::pin(answer(owned.clone(), user, request)));
     let (ca, credential) = (&cluster.identity.ca_certificate, &cluster.credential);
     if let Err(error) = listen::https(listener, ca, credential, Door::of_registry(handler)) {
-        warn!(%error, "this machine is no registry");
+        warn!(%error, "cannot serve the registry on this node");
     }
 }
 
@@ -204,7 +205,7 @@ impl Asked<'_> {
         let what = if right == Right::Read { "read" } else { "write to" };
         let name = &user.name;
         Err(Fault::Denied(format!(
-            "{name} may not {what} {repository}: {name}'s own repositories are below {name}/, and others are shared with 'skein repository share'"
+            "{name} may not {what} {repository}: {name}'s own repositories are under {name}/, and others must be shared with 'skein repository share'"
         )))
     }
 

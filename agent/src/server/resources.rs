@@ -1,6 +1,5 @@
-//! The verbs on objects: maps method, query and body to [`crate::objects`] and its results to answers.
-//!
-//! Decides nothing about objects; it must stay the same for every kind.
+//! The resource handlers, which are the same for every kind: map the method, query and body to
+//! [`crate::objects`], and its results to responses.
 
 use std::sync::Arc;
 
@@ -159,7 +158,7 @@ async fn collection(cluster: &MemberContext, resource: &Resource, accept: Accept
     {
         let newer = cluster.store.at_least(revision).await;
         view = newer
-            .ok_or_else(|| ApiError::Unavailable("this machine has not caught up yet; try again".into()))?;
+            .ok_or_else(|| ApiError::Unavailable("this node has not caught up yet; try again".into()))?;
     }
     let limit = query.number("limit")?.unwrap_or(0) as usize;
     let selection = selection(cluster, resource, query).await?;
@@ -209,7 +208,7 @@ async fn create(
         (Some(namespace), true) => namespace.clone(),
         (None, true) => {
             return Err(ApiError::BadRequest(
-                "this kind is created in a namespace: use /namespaces/NAME/ in the path".into(),
+                "this kind is namespaced: use /namespaces/NAME/ in the path".into(),
             ));
         }
         _ => String::new(),
@@ -288,10 +287,7 @@ async fn scale(
         let mut wanted = make(&scale_of(current))?;
         let found = decode::decode("autoscaling.v1.Scale", &mut wanted);
         if !found.mistyped.is_empty() {
-            return Err(ApiError::BadRequest(format!(
-                "the scale cannot be read: {}",
-                found.mistyped.join(", ")
-            )));
+            return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
         let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(0);
         let mut new = current.clone();

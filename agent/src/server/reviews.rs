@@ -1,6 +1,6 @@
-//! Reviews: a client asks who it is and what it may do. Nothing is stored.
+//! Self-subject reviews, with which a client asks who it is and what it may do. Nothing is stored.
 //!
-//! Decides nothing about rights: whoever gets here is an administrator, who may do everything that is served.
+//! Only administrators reach this handler, and they may do everything that the API serves.
 
 use api::document::Document;
 use api::errors::{ApiError, Cause};
@@ -44,7 +44,7 @@ fn access(kind: &Kind, review: &Object) -> Result<Value, ApiError> {
     let (resource, path) =
         (&review.0["spec"]["resourceAttributes"], &review.0["spec"]["nonResourceAttributes"]);
     if resource.is_null() == path.is_null() {
-        let why = "exactly one of resourceAttributes and nonResourceAttributes is needed";
+        let why = "exactly one of resourceAttributes and nonResourceAttributes is required";
         return Err(ApiError::Invalid {
             kind: kind.kind.into(),
             group: kind.group.into(),
@@ -55,8 +55,8 @@ fn access(kind: &Kind, review: &Object) -> Result<Value, ApiError> {
     let word = |name: &str| resource[name].as_str().unwrap_or("");
     let served = discovery::is_served(word("group"), word("resource"), word("subresource"), word("verb"));
     match served || resource.is_null() {
-        true => Ok(json!({"allowed": true, "reason": "administrators may do everything"})),
-        false => Ok(json!({"allowed": false, "reason": "this cluster does not serve it"})),
+        true => Ok(json!({"allowed": true, "reason": "administrators have full access"})),
+        false => Ok(json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"})),
     }
 }
 

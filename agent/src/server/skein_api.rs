@@ -1,6 +1,5 @@
-//! Our own API below `/skein/v1`: cluster status, tokens, kubeconfig, images, exec.
-//!
-//! Decides the forms of these answers; the work is done elsewhere.
+//! Routes and handlers of skein's own API under `/skein/v1`: cluster status, tokens, kubeconfig, images and
+//! exec.
 
 mod build;
 pub(crate) mod containers;
@@ -58,7 +57,8 @@ pub async fn answer(
         (Method::POST, ["build-plan"]) if user.local => build::plan(&query, request).await,
         (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan"]) => {
             Err(ApiError::BadRequest(
-                "this is for root on a member only, by the agent's socket: run it with 'skein' there".into(),
+                "this request is allowed only for root on the agent's socket: run 'skein' as root on a node"
+                    .into(),
             ))
         }
         (_, ["images", verb @ ..]) => images::answer(cluster, verb, &query, request).await,
@@ -109,8 +109,9 @@ pub async fn answer(
         }
         (Method::POST, ["init" | "join" | "restore"]) => {
             let why = format!(
-                "this machine is a member of a cluster already, as \"{}\": 'skein node reset' makes it a stranger again, and removes its copy of that cluster's state \
-                 ('skein cluster backup FILE' keeps it)",
+                "this machine is already a member of a cluster, as \"{}\". To leave it, run 'skein node \
+                 reset', which deletes this node's copy of the cluster state (save it first with 'skein \
+                 cluster backup FILE')",
                 cluster.name()
             );
             http::refuse(request, ApiError::BadRequest(why)).await
@@ -188,7 +189,7 @@ async fn status(cluster: &MemberContext) -> Reply {
 
 /// Whether a member says so of itself.
 fn says(view: &raft_store::View, name: &str, so: fn(&api::Object) -> bool) -> bool {
-    let kind = api::kinds::Kind::by_name("Node").expect("Node is a row of the table of kinds");
+    let kind = api::kinds::Kind::by_name("Node").expect("Node is a built-in kind");
     let entry = view.get(api::keys::object(kind, "", name).as_bytes());
     let node = entry.and_then(|entry| crate::objects::decode_object(entry).ok());
     node.as_ref().is_some_and(so)
@@ -264,7 +265,8 @@ pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Resu
     let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ApiError::BadRequest(format!("the upload broke off: {error}")))?;
+        let frame =
+            frame.map_err(|error| ApiError::BadRequest(format!("the upload was interrupted: {error}")))?;
         if let Some(bytes) = frame.data_ref() {
             file.write_all(bytes).await.map_err(failed)?;
         }

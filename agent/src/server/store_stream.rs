@@ -1,6 +1,7 @@
-//! The store's own stream protocol, on the API's port beside HTTP: many questions on one connection, answers as they come.
+//! The store's streaming protocol, served on the API port next to HTTP: many requests on one connection, each
+//! answered as it completes.
 //!
-//! Decides which keys a stream may name and in which order it works. It must not decide what a transaction does.
+//! Restricts the keys that a stream may access, and defines the order of its requests.
 
 pub mod protocol;
 
@@ -205,7 +206,8 @@ impl<S> Connection<S> {
 
     fn begin(&mut self, Question { id, ask }: Question, weight: usize) {
         if !within_keys(&ask) {
-            let text = format!("keys of a stream begin with \"{}\"", String::from_utf8_lossy(KEYS));
+            let text =
+                format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
             return protocol::put_frame(&Reply { id, answer: Answer::Refused(text) }, &mut self.output);
         }
         // What needs nobody else is answered at once.
@@ -275,7 +277,7 @@ async fn read(store: &Store, ask: Ask) -> Found {
     match view {
         Some(_) => Found::Look(ask),
         None => Found::Answer(Answer::NoLeader(
-            "the state was not confirmed or reached within 3 s; see 'skein cluster status'".into(),
+            "timed out after 3 s waiting for up-to-date state; see 'skein cluster status'".into(),
         )),
     }
 }
@@ -303,7 +305,7 @@ fn look(view: &View, ask: &Ask) -> Answer {
             Answer::Entries { revision, entries, more }
         }
         Ask::Get { key, .. } => Answer::Entry { revision, entry: view.get(&key.0).cloned().map(Held) },
-        Ask::Transact(_) => Answer::Refused("not a read".into()),
+        Ask::Transact(_) => Answer::Refused("not a read request".into()),
     }
 }
 

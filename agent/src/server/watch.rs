@@ -1,8 +1,8 @@
-//! Watches: the changes of a selection as a stream of events.
+//! Watches: streams the changes to the selected objects as events, without ever skipping one.
 //!
-//! Decides which event a change is for this watcher, and how much is made at once. A watch pulls from the local state's history at its
-//! client's pace: one chunk is made when the one before was taken, and no state is held meanwhile, so a slow client costs no memory. When
-//! the history has moved on it gets a bookmark of what it has seen, is told so, and the watch ends. It must not skip a change.
+//! A watch reads the local history at its client's pace. It builds a chunk only after the previous one was
+//! sent, and holds no state in between, so a slow client uses no memory. If the history is compacted past its
+//! position, the client gets a bookmark and an error, and the watch ends.
 
 use std::sync::Arc;
 
@@ -124,7 +124,7 @@ async fn run(
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "this is the driver of a stream; tokio's timers want its own clock"
+    reason = "this is a stream's driver, and tokio's timers need tokio's clock"
 )]
 fn deadline(after: std::time::Duration) -> Instant {
     Instant::now() + after

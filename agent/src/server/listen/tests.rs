@@ -1,4 +1,4 @@
-//! Whom a client is taken for, over a whole connection: real handshake, real HTTP.
+//! Tests client authentication with real TLS handshakes and HTTP requests.
 
 use api::errors::ApiError;
 use jiff::Timestamp;
@@ -214,5 +214,5 @@ async fn a_body_that_is_too_long_or_never_complete_is_answered() {
     assert!(posted(3 << 20, 3 << 20).await.starts_with("HTTP/1.1 200"));
     assert!(posted(100 << 20, 100 << 20).await.starts_with("HTTP/1.1 413"));
     let cut = posted(1000, 10).await;
-    assert!(cut.starts_with("HTTP/1.1 400") && cut.contains("after 10 bytes nothing came"), "{cut}");
+    assert!(cut.starts_with("HTTP/1.1 400") && cut.contains("after 10 bytes, no data arrived"), "{cut}");
 }

@@ -1,6 +1,5 @@
-//! What the streams of `exec` and `attach` carry.
-//!
-//! Decides how standard streams, a terminal's size and a process's end are told. It must not know how streams are framed.
+//! The channels of `exec` and `attach`: standard streams, terminal size and exit status, independent of the
+//! framing.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,5 @@
-//! A client whose connection has become one of several streams.
-//!
-//! Decides which protocol is spoken, and when the connection ends. It must not know what the streams are for.
+//! Upgrades a client connection to a multiplexed one: negotiates the protocol and manages the connection's
+//! lifetime.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -72,14 +71,18 @@ impl Speech {
         let (accept, naming, known) = match (upgrade.as_str(), header(SEC_WEBSOCKET_KEY)) {
             ("websocket", Some(key)) => (Some(accept(key)), SEC_WEBSOCKET_PROTOCOL, websocket),
             ("spdy/3.1", _) => (None, STREAM_PROTOCOL, spdy),
-            _ => return Err(ApiError::BadRequest("this needs an upgrade to WebSocket or SPDY/3.1".into())),
+            _ => {
+                return Err(ApiError::BadRequest(
+                    "this request requires an upgrade to WebSocket or SPDY/3.1".into(),
+                ));
+            }
         };
         let named = request.headers().get_all(naming).iter().filter_map(|value| value.to_str().ok());
         let named: Vec<&str> = named.flat_map(|value| value.split(',')).map(str::trim).collect();
         let protocol = named.iter().find_map(|name| known.iter().find(|known| *known == name));
         let Some(protocol) = protocol.or(named.is_empty().then_some(&"")) else {
             let (named, known) = (named.join(", "), known.join(", "));
-            return Err(ApiError::BadRequest(format!("{named} is not spoken here; use one of {known}")));
+            return Err(ApiError::BadRequest(format!("{named} is not supported; use one of {known}")));
         };
         Ok(Speech { accept, protocol })
     }
@@ -178,7 +181,7 @@ impl Client {
         match heard {
             Ok(events) => self.heard.extend(events),
             Err(error) => {
-                debug!(%error, "a client's streams end");
+                debug!(%error, "client streams closed");
                 let _ = self.outlet.out.send(spdy::go_away()).await;
                 return None;
             }

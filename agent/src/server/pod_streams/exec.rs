@@ -1,6 +1,4 @@
-//! `kubectl exec`, `attach` and `cp`.
-//!
-//! Decides what is wanted of a container, and when both sides have heard all.
+//! `kubectl exec`, `attach` and `cp`: parses the request and relays the streams until both sides are done.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,7 +97,7 @@ async fn carry(mut client: Client, mut channels: Channels, session: Session, att
         let mut ended = false;
         while !ended {
             // Without an end that is told, clients take what they have for all.
-            let lost = || ExecFrame::Failed("the connection to the container's machine is lost".into());
+            let lost = || ExecFrame::Failed("lost the connection to the container's node".into());
             let frame = match output.recv().await.unwrap_or_else(lost) {
                 // How a container has ended is told by its pod's status.
                 ExecFrame::Exit(_) if attached => ExecFrame::Exit(0),

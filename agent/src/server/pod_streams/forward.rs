@@ -1,6 +1,6 @@
-//! `kubectl port-forward`.
+//! `kubectl port-forward`: maps a client's streams to connections to pod ports.
 //!
-//! Decides which streams of a client are one connection to a port. One that its pod does not read holds up the client's others.
+//! A connection that the pod does not read from blocks the client's other connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,9 +56,7 @@ fn wanted_ports(query: &Query) -> Result<Vec<u16>, ApiError> {
     let ports: Option<Vec<u16>> = query.all("ports").flat_map(|list| list.split(',')).map(port).collect();
     // Two channels each, whose numbers have one byte.
     ports.filter(|ports| (1..=127).contains(&ports.len())).ok_or_else(|| {
-        ApiError::BadRequest(
-            "say which ports: 'ports' takes numbers from 1 to 65535, and up to 127 of them".into(),
-        )
+        ApiError::BadRequest("'ports' must list 1 to 127 port numbers, each from 1 to 65535".into())
     })
 }
 

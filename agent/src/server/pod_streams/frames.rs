@@ -1,6 +1,5 @@
-//! skein's own way to talk to a process: frames over a connection that was upgraded.
-//!
-//! Decides how a frame lies in bytes: its length as 32 bits, big endian, then the mesh's [`ExecFrame`].
+//! skein's own exec protocol over an upgraded connection. A frame is a 32-bit big-endian length followed by
+//! the mesh's [`ExecFrame`].
 
 use std::sync::Arc;
 

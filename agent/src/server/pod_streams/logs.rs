@@ -1,6 +1,4 @@
-//! What containers have written.
-//!
-//! Decides which lines are asked for. It must not interpret them.
+//! Serves container logs, selecting the requested lines.
 
 use std::sync::Arc;
 

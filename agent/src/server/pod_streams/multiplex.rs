@@ -1,6 +1,4 @@
-//! Several streams in one connection of a client.
-//!
-//! Decides which stream the client's bytes belong to. It must not know what a stream is for.
+//! Multiplexes several streams over one client connection.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,4 @@
-//! Connections to a pod's own loopback, from any machine.
-//!
-//! Decides where a connection begins. It must not look at its bytes.
+//! Opens connections to a pod's loopback interface, from any node.
 
 use std::sync::Arc;
 
@@ -35,7 +33,7 @@ pub(crate) async fn dial(
     }
     if cluster.store.view().version() < version::SESSIONS {
         return Err(ApiError::Unavailable(format!(
-            "the pod is on {}, and not all machines run this release of skein yet: ask an agent there, or upgrade the others",
+            "the pod is on {}, and not all nodes run this release of skein yet: connect to that node's agent, or upgrade the other nodes",
             place.node
         )));
     }
@@ -48,7 +46,7 @@ pub(crate) async fn dial(
 
 async fn connect(cluster: &MemberContext, uid: &str, port: u16) -> Result<TcpStream, String> {
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
-    let refused = |error: std::io::Error| format!("nothing in the pod answers at localhost:{port}: {error}");
+    let refused = |error: std::io::Error| format!("cannot connect to localhost:{port} in the pod: {error}");
     cluster.runtime.dial(&uid, port).await.map_err(refused)
 }
 

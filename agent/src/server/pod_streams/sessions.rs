@@ -1,6 +1,6 @@
-//! A process in a container, and the client who talks to it from any machine.
+//! Exec and attach sessions between a process in a container and a client on any node.
 //!
-//! Decides when a session is over. It must not know how clients speak: they hand in and take [`ExecFrame`]s.
+//! Independent of the client's protocol: both directions use [`ExecFrame`]s.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -68,7 +68,7 @@ pub(crate) async fn begin(
         SessionWish::Exec { args, stdin, tty: false } => wire::Request::Exec { uid, container, args, stdin },
         _ => {
             return Err(ApiError::Unavailable(format!(
-                "the pod is on {node}, and not all machines run this release of skein yet: ask an agent there, or upgrade the others"
+                "the pod is on {node}, and not all nodes run this release of skein yet: connect to that node's agent, or upgrade the other nodes"
             )));
         }
     };
@@ -122,7 +122,7 @@ impl From<Attached> for Process {
     fn from(attached: Attached) -> Process {
         let Attached { stdin, stdout, stderr, terminal, end } = attached;
         let end = Box::pin(async move {
-            let gone = || ExecFrame::Failed("the container is gone".into());
+            let gone = || ExecFrame::Failed("the container no longer exists".into());
             end.wait().await.map_or_else(gone, ExecFrame::Exit)
         });
         Process { stdin: stdin.map(Input::OfContainer), stdout, stderr, terminal, end }

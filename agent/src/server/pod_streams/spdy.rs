@@ -1,6 +1,5 @@
-//! SPDY/3.1 as Kubernetes' clients in Go speak it, on a server's side.
-//!
-//! Decides what a client's frames mean and how ours lie in bytes. There are no windows: these clients keep none.
+//! The server side of SPDY/3.1, as the Kubernetes Go clients use it. There is no flow control, because those
+//! clients do not implement it.
 
 mod headers;
 
@@ -24,15 +23,15 @@ const CONTROL_MAX: usize = 16 << 10;
 /// Why a connection cannot go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    #[error("this is not SPDY/3")]
+    #[error("not a SPDY/3 frame")]
     Version,
-    #[error("a frame or its headers are too long")]
+    #[error("a SPDY frame or its headers are too long")]
     TooLong,
-    #[error("a frame is too short for what it is")]
+    #[error("a SPDY frame is too short for its type")]
     TooShort,
-    #[error("headers cannot be unpacked")]
+    #[error("cannot decompress the SPDY headers")]
     Headers,
-    #[error("a new stream has a number that is not the next")]
+    #[error("a new SPDY stream has an out-of-order ID")]
     Stream,
 }
 

@@ -1,7 +1,7 @@
-//! Blobs of the registry: given out whole or in part, taken in at once or in chunks.
+//! The registry's blob endpoints: full and ranged downloads, and monolithic and chunked uploads.
 //!
-//! Decides nothing about what may be had: that has been asked. Bytes are moved beside the request: one that breaks off leaves its
-//! upload where it stands, to be gone on with.
+//! The caller has already authorized the request. Data is transferred independently of the request, so an
+//! interrupted upload can be resumed.
 
 use std::io::SeekFrom;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ impl Asked<'_> {
                 uploads.forget(&id);
                 Ok(empty(StatusCode::NO_CONTENT))
             }
-            _ => Err(Fault::Unsupported("no blob's".into())),
+            _ => Err(Fault::Unsupported("this method is not supported for blobs".into())),
         }
     }
 
@@ -111,7 +111,7 @@ impl Asked<'_> {
     fn delete(&self, repository: &str, digest: &Digest) -> Outcome {
         let images = &self.cluster.images;
         if images.shelves.ask(&self.view, |shelf| shelf.blob(repository, digest).is_some()) {
-            let why = "an image needs it: a blob goes with the last image that needs it";
+            let why = "the blob is in use by an image: it is deleted with the last image that uses it";
             return Err(Fault::Unsupported(why.into()));
         }
         match images.shelves.uploads.take_away(repository, digest) {
@@ -134,7 +134,7 @@ impl Asked<'_> {
             empty(StatusCode::OK)
         } else {
             if !images.fetch_from_anybody(self.cluster, digest, size).await {
-                return Err(Fault::Unavailable(format!("no machine that answers has {digest}")));
+                return Err(Fault::Unavailable(format!("no reachable node has {digest}")));
             }
             let file = images.store.read(digest).map_err(|error| Fault::Unavailable(error.to_string()))?;
             let (sender, pieces) = http::pieces(1);

@@ -1,6 +1,4 @@
-//! Images that are made here: of Dockerfiles, and of containers.
-//!
-//! Decides the forms of these answers; the work is done in [`crate::node::build`].
+//! API handlers that build an image from a Dockerfile or a container, using [`crate::node::build`].
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -33,9 +31,9 @@ async fn read<T: DeserializeOwned>(request: hyper::Request<Incoming>) -> Result<
 
 fn check_tag(tag: &String) -> Result<(), ApiError> {
     match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
-        Some(_) => {
-            Err(ApiError::BadRequest(format!("{tag}: a new image is named NAME:TAG, without a digest")))
-        }
+        Some(_) => Err(ApiError::BadRequest(format!(
+            "{tag}: the name of a new image must be NAME:TAG, without a digest"
+        ))),
         None => Ok(()),
     }
 }
@@ -49,8 +47,7 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
     let Order { wish, tags, .. } = read(request).await?;
     tags.iter().try_for_each(check_tag)?;
     if std::fs::metadata(&wish.context).ok().map(|context| context.ino()) != query.number("inode")? {
-        let why =
-            "the agent does not see this directory as you do: build on its machine, outside of containers";
+        let why = "the agent cannot access the build context at the same path: run the build on the agent's node, outside any container";
         return Err(ApiError::BadRequest(format!("{}: {why}", wish.context.display())));
     }
     Ok(http::json(
@@ -115,7 +112,7 @@ async fn ask(
         Ok(Response::Committed(id)) => Ok(http::json(201, &json!({"id": id}))),
         Ok(Response::Differences(lines)) => Ok(http::json(200, &json!({"changes": lines}))),
         Ok(Response::Refused(why)) => Err(ApiError::BadRequest(why)),
-        Ok(_) => Err(ApiError::Internal("the pod's node gave an answer that makes no sense".into())),
-        Err(error) => Err(ApiError::Unavailable(format!("the pod's node does not answer: {error}"))),
+        Ok(_) => Err(ApiError::Internal("invalid response from the pod's node".into())),
+        Err(error) => Err(ApiError::Unavailable(format!("the pod's node is unreachable: {error}"))),
     }
 }

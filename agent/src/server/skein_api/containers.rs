@@ -1,6 +1,6 @@
-//! Containers that are stopped and started, as with docker.
+//! API handlers for Docker-style container operations such as stop and start.
 //!
-//! Decides what is written down for each verb: the machine that has the container acts upon it, also after a restart.
+//! The request is recorded in the store, so the container's node acts on it even after a restart.
 
 use api::errors::ApiError;
 use api::{Object, containers};
@@ -45,7 +45,7 @@ pub async fn answer(
         let pod = decode_object(entry)?;
         if !containers::is(&pod, containers::CONTAINER) {
             return Err(ApiError::BadRequest(format!(
-                "{name} was not made by 'skein run': 'skein delete pod {name}' ends it, and whoever made it may make another one"
+                "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
             )));
         }
         let mut new = pod.without_resource_version();
@@ -62,7 +62,7 @@ pub async fn answer(
             }
         }
     }
-    Err(ApiError::Unavailable(format!("{name} changes all the time: try again")))
+    Err(ApiError::Unavailable(format!("{name} keeps being modified concurrently: try again")))
 }
 
 fn note(pod: &mut Object, name: &str, text: Option<String>) {
@@ -109,9 +109,9 @@ fn signal(text: &str) -> Result<i32, ApiError> {
     let name = text.to_uppercase();
     let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
     let known = text.parse().ok().filter(|number| (1..=64).contains(number));
-    known
-        .or_else(|| name.parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32))
-        .ok_or_else(|| ApiError::BadRequest(format!("{text:?} is no signal: HUP, TERM and KILL are some")))
+    known.or_else(|| name.parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32)).ok_or_else(
+        || ApiError::BadRequest(format!("invalid signal {text:?}: use a name such as HUP, TERM or KILL")),
+    )
 }
 
 async fn send(cluster: &MemberContext, namespace: &str, name: &str, signal: i32) -> Reply {
@@ -122,7 +122,7 @@ async fn send(cluster: &MemberContext, namespace: &str, name: &str, signal: i32)
         here(cluster, &uid, &container, signal).await
     } else {
         let asked = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
-        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node does not answer: {error}")))?
+        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
     match told {
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
@@ -149,12 +149,12 @@ pub async fn usage(cluster: &MemberContext, namespace: &str, name: &str, contain
         usage_here(cluster, &uid, &container).await
     } else {
         let asked = cluster.mesh.request(node, Request::Usage { uid, container }).await;
-        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node does not answer: {error}")))?
+        asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
     match told {
         Response::Usage(usage) => Ok(http::text(200, "application/json", usage)),
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
-        _ => Err(ApiError::Internal("the pod's node gave an answer that makes no sense".into())),
+        _ => Err(ApiError::Internal("invalid response from the pod's node".into())),
     }
 }
 

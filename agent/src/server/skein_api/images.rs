@@ -1,6 +1,4 @@
-//! What is done with images, below `/skein/v1/images`.
-//!
-//! Decides the forms of these answers; the work is done in [`crate::node::images`].
+//! API handlers under `/skein/v1/images`, using [`crate::node::images`].
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -116,8 +114,7 @@ async fn keys(request: Request<Incoming>) -> Result<Vec<Key>, ApiError> {
     if body.is_empty() {
         return Ok(Vec::new());
     }
-    Key::of_config(&body)
-        .map_err(|error| ApiError::BadRequest(format!("the credentials are no good: {error}")))
+    Key::of_config(&body).map_err(|error| ApiError::BadRequest(format!("invalid credentials: {error}")))
 }
 
 /// The mirrors of an image's registry, for whose logins a client has to look as well.
@@ -133,7 +130,7 @@ async fn login(cluster: &MemberContext, registry: &str, request: Request<Incomin
         return Err(image_error(why));
     }
     let keys = keys(request).await?;
-    let needed = || ApiError::BadRequest("a user name and a password are needed".into());
+    let needed = || ApiError::BadRequest("a user name and a password are required".into());
     let key = keys.first().ok_or_else(needed)?;
     let checked = match registry == OWN_REGISTRY {
         // It is this machine too, whatever name servers say.
@@ -188,7 +185,7 @@ async fn push(cluster: &Arc<MemberContext>, name: &str, request: Request<Incomin
     let image = found.swap_remove(0);
     let reference = images::named(image.text("/spec/reference")).map_err(image_error)?;
     if reference.digest().is_some() {
-        let why = format!("{reference} is a digest, and a registry needs a name: 'skein tag' gives one");
+        let why = format!("{reference} is a digest, but pushing requires a name: add one with 'skein tag'");
         return Err(ApiError::BadRequest(why));
     }
     let (progress, cluster) = (Arc::<Progress>::default(), cluster.clone());
@@ -287,7 +284,7 @@ async fn save(cluster: &Arc<MemberContext>, names: &str) -> Reply {
     clock::spawn(async move {
         let written = clock::blocking(move || saving.write(&store, Pieces(sender)));
         if let Ok(Err(error)) = written.await {
-            debug!(%error, "an archive was not taken to its end");
+            debug!(%error, "an image archive download was interrupted");
         }
     });
     let mut answer = http::stream("application/x-tar", body.boxed());
@@ -318,7 +315,7 @@ async fn remove(cluster: &MemberContext, name: &str, force: bool) -> Reply {
     let names: Vec<&str> = meant.iter().map(|image| image.text("/spec/reference")).collect();
     if meant.len() > 1 && !force {
         let why = format!(
-            "image {name} has several names: remove those that are too many ({}), or all of them with --force",
+            "image {name} has several names: remove them one by one ({}), or all at once with --force",
             names.join(", ")
         );
         return Err(ApiError::BadRequest(why));

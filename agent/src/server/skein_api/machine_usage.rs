@@ -1,6 +1,5 @@
-//! What a whole machine uses, containers and all else.
-//!
-//! Decides which of the kernel's figures count: time that is neither idle nor stolen, memory that cannot be had back.
+//! Reports a whole node's resource usage: CPU time that is neither idle nor stolen, and memory that cannot be
+//! reclaimed.
 
 use api::errors::ApiError;
 use serde_json::{Value, json};
@@ -16,15 +15,16 @@ const BUSY: [usize; 5] = [1, 2, 3, 6, 7];
 
 pub async fn answer(cluster: &MemberContext, name: &str) -> Reply {
     let member = cluster.roster.by_name(name);
-    let node =
-        member.ok_or_else(|| ApiError::BadRequest(format!("{name} is no member of the cluster")))?.node_id();
+    let node = member
+        .ok_or_else(|| ApiError::BadRequest(format!("{name} is not a member of the cluster")))?
+        .node_id();
     if node == cluster.me() {
         return Ok(http::text(200, "application/json", here()));
     }
     match cluster.mesh.request(node, Request::MachineUsage).await {
         Ok(Response::Usage(usage)) => Ok(http::text(200, "application/json", usage)),
-        Ok(_) => Err(ApiError::Unavailable(format!("{name} does not say what it uses"))),
-        Err(error) => Err(ApiError::Unavailable(format!("{name} does not answer: {error}"))),
+        Ok(_) => Err(ApiError::Unavailable(format!("{name} did not report its resource usage"))),
+        Err(error) => Err(ApiError::Unavailable(format!("{name} is unreachable: {error}"))),
     }
 }
 

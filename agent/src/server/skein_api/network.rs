@@ -1,6 +1,7 @@
-//! What the machines' kernels have of the network.
+//! `skein net check`: compares each node's kernel network configuration with the cluster state, without
+//! changing it.
 //!
-//! Decides that a machine which does not answer counts as one that differs. Must not change anything.
+//! An unreachable node counts as a difference.
 
 use futures_util::future::join_all;
 use raft_store::Revision;
@@ -30,9 +31,7 @@ pub async fn check(cluster: &MemberContext) -> Reply {
                 .await
             {
                 Ok(Response::Differences(found)) => found,
-                _ => vec![
-                    "not checked: its agent does not answer, or is an older one ('skein node ls')".into(),
-                ],
+                _ => vec!["not checked: its agent is unreachable or too old (see 'skein node ls')".into()],
             }
         };
         json!({"name": member.name, "differences": differences})
@@ -43,7 +42,9 @@ pub async fn check(cluster: &MemberContext) -> Reply {
 /// The differences of this machine, once it has that state.
 pub async fn here(cluster: &MemberContext, revision: u64) -> Vec<String> {
     if cluster.store.at_least(Revision(revision)).await.is_none() {
-        return vec!["its state is behind the cluster's ('skein cluster status' there)".into()];
+        return vec![
+            "its copy of the cluster state is out of date (run 'skein cluster status' on that node)".into(),
+        ];
     }
     let mut found = cluster.fabric.check().await;
     let more = found.split_off(found.len().min(MOST)).len();

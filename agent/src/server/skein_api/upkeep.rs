@@ -1,6 +1,5 @@
-//! Operators' requests about the state itself: how many vote, recover, backup.
-//!
-//! Decides the forms of these answers; the work is done in [`crate::members::voters`], [`crate::recovery`], [`crate::recovery::backup`].
+//! API handlers for cluster maintenance: the number of voters ([`crate::members::voters`]), recovery
+//! ([`crate::recovery`]) and backups ([`crate::recovery::backup`]).
 
 use api::errors::ApiError;
 use http_body_util::BodyExt;
@@ -54,7 +53,7 @@ pub async fn recover(cluster: &MemberContext, request: Request<Incoming>) -> Rep
 /// The whole state as one checked file.
 pub async fn download(cluster: &MemberContext) -> Reply {
     let view = cluster.store.linearizable().await.ok_or_else(|| {
-        ApiError::Unavailable("no leader confirmed in time that this state is the newest: try again, or see 'skein cluster status'".into())
+        ApiError::Unavailable("timed out waiting for a leader to confirm that this node's state is current: try again, or see 'skein cluster status'".into())
     })?;
     let backup = backup::make(cluster, view).await.map_err(|error| ApiError::Internal(error.to_string()))?;
     let length = backup.length();
@@ -98,7 +97,7 @@ pub async fn recovery_key(cluster: &MemberContext) -> Reply {
     match signing::ask(cluster, wish).await {
         Response::Done => Ok(http::json(201, &json!({"recoveryKey": *keyring::recovery_text(&key)}))),
         Response::Refused(why) => Err(ApiError::Unavailable(why)),
-        _ => Err(ApiError::Internal("the leader's answer makes no sense".into())),
+        _ => Err(ApiError::Internal("invalid response from the leader".into())),
     }
 }
 
@@ -109,7 +108,8 @@ pub async fn unlock(cluster: &MemberContext, request: Request<Incoming>) -> Repl
         .ok_or_else(|| ApiError::BadRequest(NO_RECOVERY_KEY.into()))?;
     let Some(epoch) = cluster.store.leadership().borrow().epoch else {
         return Err(ApiError::BadRequest(
-            "this machine does not lead: run it on the leader, which 'skein cluster status' names".into(),
+            "this node is not the leader: run the command on the leader, which 'skein cluster status' shows"
+                .into(),
         ));
     };
     let unlocked = keeper::unlock(cluster, epoch, &key).await;
@@ -118,4 +118,4 @@ pub async fn unlock(cluster: &MemberContext, request: Request<Incoming>) -> Repl
 }
 
 /// What is said of a text that is no recovery key.
-pub const NO_RECOVERY_KEY: &str = "this is no recovery key: it is the line skein-recovery1.<64 hex digits> that 'skein init' or 'skein cluster recovery-key' printed";
+pub const NO_RECOVERY_KEY: &str = "invalid recovery key: expected the line skein-recovery1.<64 hex digits> that 'skein init' or 'skein cluster recovery-key' printed";

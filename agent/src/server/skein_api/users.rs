@@ -1,6 +1,5 @@
-//! Users of the registry, and whom they let into their repositories.
-//!
-//! Decides what a name may be. Who may do what is [`crate::server::passwords`]' matter.
+//! API handlers for registry users and repository sharing. The access rules are in
+//! [`crate::server::passwords`].
 
 use api::errors::ApiError;
 use api::kinds::Kind;
@@ -20,7 +19,7 @@ use crate::server::passwords::{hash, owns, record_name};
 use crate::store::TransactionBuilder;
 
 fn row(kind: &str) -> &'static Kind {
-    Kind::by_name(kind).expect("it is a row of the table of kinds")
+    Kind::by_name(kind).expect("this is a built-in kind")
 }
 
 fn object(kind: &Kind, name: &str, spec: &Value) -> Object {
@@ -49,13 +48,13 @@ pub async fn add(cluster: &MemberContext, request: Request<Incoming>) -> Reply {
     let NewUser { name, password, administrator } = parsed(request).await?;
     let kind = row("User");
     if let Some(why) = api::names::problem(kind.name_form, &name) {
-        return Err(ApiError::BadRequest(format!("{name:?} cannot be a user's name: {why}")));
+        return Err(ApiError::BadRequest(format!("invalid user name {name:?}: {why}")));
     }
     let spec = json!({"passwordHash": hashed(password).await?, "administrator": administrator});
     let key = keys::object(kind, "", &name);
     let view = cluster.objects.view(Freshness::Linearizable).await?;
     if view.get(key.as_bytes()).is_some() {
-        let why = format!("there is a user {name}: 'skein user passwd {name}' changes the password");
+        let why = format!("user {name} already exists: change the password with 'skein user passwd {name}'");
         return Err(ApiError::BadRequest(why));
     }
     let plan = TransactionBuilder::new().expect_absent(&key).put(&key, object(kind, &name, &spec).to_vec());
@@ -91,7 +90,7 @@ fn without_shares(
 
 async fn hashed(password: String) -> Result<String, ApiError> {
     if password.is_empty() || password.len() > crate::server::passwords::LONGEST_PASSWORD {
-        return Err(ApiError::BadRequest("a password has 1 to 1024 bytes".into()));
+        return Err(ApiError::BadRequest("a password must be 1 to 1024 bytes long".into()));
     }
     let hashed = clock::blocking(move || hash(&password)).await;
     hashed.map_err(|error| ApiError::Internal(error.to_string()))?.map_err(ApiError::Internal)
@@ -139,16 +138,17 @@ pub async fn share(
 ) -> Reply {
     let sharing: Sharing = parsed(request).await?;
     if !owns(user, repository) {
-        let why = format!("{repository} is not {}'s to share: that is below {0}/", user.name);
+        let why = format!("cannot share {repository}: {} owns only the repositories under {0}/", user.name);
         return Err(ApiError::Forbidden(why));
     }
     let name = format!("{}/{repository}", api::reference::OWN_REGISTRY);
     let parsed = api::reference::Reference::parse(&name)
-        .map_err(|why| ApiError::BadRequest(format!("{repository:?} cannot be a repository: {why}")))?;
+        .map_err(|why| ApiError::BadRequest(format!("invalid repository name {repository:?}: {why}")))?;
     if parsed.path() != repository {
         let path = parsed.path();
-        let why =
-            format!("{repository:?} names one image, and a repository is shared as a whole: write {path}");
+        let why = format!(
+            "{repository:?} names a single image, but only whole repositories can be shared: use {path}"
+        );
         return Err(ApiError::BadRequest(why));
     }
     let view = cluster.objects.view(Freshness::Linearizable).await?;
@@ -156,7 +156,7 @@ pub async fn share(
     let named = sharing.readers.iter().chain(&sharing.writers);
     if let Some(unknown) = named.clone().find(|name| !is_user(name)) {
         return Err(ApiError::BadRequest(format!(
-            "there is no user {unknown:?}: 'skein user ls' lists them"
+            "user {unknown:?} not found: list the users with 'skein user ls'"
         )));
     }
     let kind = row("Repository");

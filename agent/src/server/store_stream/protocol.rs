@@ -1,6 +1,7 @@
-//! What is said on a store stream, and its bytes: frames of a 32-bit length (big endian) and a `bincode` 2 value.
+//! The messages of a store stream and their size limits. A frame is a 32-bit big-endian length followed by a
+//! `bincode` 2 value.
 //!
-//! Decides forms and limits. Types here never change, they gain variants. It must not act on anything.
+//! For compatibility, these types may only gain variants.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;

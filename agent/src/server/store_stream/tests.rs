@@ -1,4 +1,4 @@
-//! A client of a stream, and a replica that is alone: what it is answered, and when.
+//! Tests the responses on a store stream, and their order, against a single replica.
 
 use raft_store::Op;
 use tokio::io::DuplexStream;

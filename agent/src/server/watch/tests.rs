@@ -1,4 +1,4 @@
-//! A watch whose client is slower than the history.
+//! Tests a watch whose client falls behind the retained history.
 
 use api::kinds::Kind;
 use api::selector::{FieldSelector, LabelSelector};

@@ -1,6 +1,4 @@
-//! Header blocks of SPDY/3.
-//!
-//! Decides which names and values a block holds. It must not know the frame around it.
+//! Encodes and decodes SPDY/3 header blocks.
 
 use std::collections::BTreeMap;
 

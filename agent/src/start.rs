@@ -1,6 +1,4 @@
-//! The agent's life: waits to be told of a cluster, then starts every driver of a member.
-//!
-//! Decides the order of starting. It must not decide anything else.
+//! Agent startup: waits until the node creates or joins a cluster, then starts all drivers in order.
 
 mod beside;
 pub mod config;
@@ -80,15 +78,15 @@ pub enum RunError {
     Addresses(#[from] worker::addresses::AddressError),
     #[error("joining failed: {0}")]
     Join(#[from] join::JoinError),
-    #[error("the answer of the cluster makes no sense: {0}")]
+    #[error("invalid response from the cluster: {0}")]
     Answer(String),
     #[error("the backup cannot be restored: {0}")]
     Restore(#[from] restore::RestoreError),
     #[error(transparent)]
     Keyring(#[from] keyring::SealError),
-    #[error("the backup's keyring: {0}")]
+    #[error("cannot use the backup's keyring: {0}")]
     Recovery(#[from] keyring::OpenError),
-    #[error("coming back under a new identity: {0}")]
+    #[error("cannot rejoin under a new identity: {0}")]
     Rebuild(#[from] rebuild::RebuildError),
     #[error(transparent)]
     Epoch(#[from] carry_out::OrderError),
@@ -99,7 +97,7 @@ pub enum RunError {
     Begun(Box<RunError>),
     #[error("no leader within 10 s")]
     NoLeader,
-    #[error("the first objects could not be written: {0}")]
+    #[error("cannot create the cluster's initial objects: {0}")]
     First(store::TransactError),
 }
 
@@ -155,7 +153,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     let identity = match Identity::load(&config.data)? {
         Some(identity) if half_founded(&identity) => {
             warn!(
-                "the agent was ended while it made a cluster: that is forgotten, run 'skein init' or 'skein cluster restore' again"
+                "the agent was stopped while creating a cluster, and the incomplete cluster was discarded: run 'skein init' or 'skein cluster restore' again"
             );
             identity::forget(&config.data);
             None
@@ -179,7 +177,8 @@ pub async fn run(config: Config) -> Result<(), RunError> {
             state.set(Standing::Member(cluster));
             told.close();
             while let Some((_, reply)) = told.recv().await {
-                let _ = reply.send(Err("this machine is a member now: see 'skein cluster status'".into()));
+                let _ = reply
+                    .send(Err("this machine is now a cluster member: see 'skein cluster status'".into()));
             }
         }
     }
@@ -204,7 +203,7 @@ async fn start_again(
     match rebuild::rebuild(config, &identity, &why).await {
         Ok(identity) => start(config, identity, OpenMode::Joining).await,
         Err(rebuild_error) => {
-            error!(error = %rebuild_error, "this machine cannot come back by itself");
+            error!(error = %rebuild_error, "this node cannot rejoin automatically");
             Err(error)
         }
     }
@@ -272,14 +271,14 @@ async fn tell(
     let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
     let told = match (method, path.as_str()) {
         (Method::GET, "/skein/v1/doctor") => {
-            let waits = Ok("waits for 'skein init' or 'skein join'".into());
+            let waits = Ok("waiting for 'skein init' or 'skein join'".into());
             return Ok(json!(crate::doctor::alone(config, waits).await));
         }
         (Method::POST, "/skein/v1/init") => SetupCommand::Init { name },
         (Method::POST, "/skein/v1/join") => {
             let token = Token::parse(body["token"].as_str().unwrap_or("")).map_err(|error| bad(&error))?;
             let text = body["address"].as_str().unwrap_or("");
-            let address = parse_address(text).ok_or_else(|| bad(&format!("\"{text}\" is not an address: write IP or IP:PORT")))?;
+            let address = parse_address(text).ok_or_else(|| bad(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
             SetupCommand::Join { address, token, name }
         }
         _ => return Err(ApiError::Unavailable("this machine is not a member of a cluster: run 'skein init' or 'skein join ADDRESS --token TOKEN'".into())),
@@ -297,12 +296,12 @@ fn given_recovery_key(request: &Request<hyper::body::Incoming>) -> Result<Option
 /// Hands an order on and waits for what comes of it.
 async fn order(orders: mpsc::Sender<Order>, told: SetupCommand) -> Result<Value, ApiError> {
     let (reply, answer) = oneshot::channel();
-    orders
-        .try_send((told, reply))
-        .map_err(|_| ApiError::Unavailable("this machine is joining already; wait for it".into()))?;
+    orders.try_send((told, reply)).map_err(|_| {
+        ApiError::Unavailable("this machine is already joining a cluster; wait for it to finish".into())
+    })?;
     let result = answer
         .await
-        .map_err(|_| ApiError::Internal("the agent ended while it joined; see its log".into()))?;
+        .map_err(|_| ApiError::Internal("the agent stopped while joining; see its log".into()))?;
     result.map_err(ApiError::BadRequest)
 }
 
@@ -325,13 +324,13 @@ async fn wait_for_setup(
                 let has_keys = !answer["recoveryKey"].is_null();
                 if reply.send(Ok(answer)).is_err() && has_keys {
                     warn!(
-                        "whoever asked for this cluster has gone and was not told its recovery key: 'skein cluster recovery-key' makes another"
+                        "the client that created this cluster disconnected before it received the recovery key: create a new one with 'skein cluster recovery-key'"
                     );
                 }
                 return Ok(cluster);
             }
             Err(error) => {
-                error!(%error, "the machine stays outside");
+                error!(%error, "cannot create or join the cluster");
                 let runs = matches!(error, RunError::Begun(_));
                 if runs {
                     state.set(Standing::Starting);

@@ -1,6 +1,5 @@
-//! What goes on beside the store from its opening on: greetings, this boot's session, the list of members.
-//!
-//! Must not decide who is a member: it keeps to what the store says.
+//! Background tasks that start when the store opens: greeting peers, opening this boot's session, and
+//! following the stored member list.
 
 use super::*;
 
@@ -26,13 +25,13 @@ pub(super) async fn keep_session(store: Store, path: std::path::PathBuf) {
     let text = std::fs::read_to_string(&path).unwrap_or_default();
     let previous = text.trim().parse().ok().map(raft_store::SessionId);
     while let Err(error) = store.begin_session(previous).await {
-        tracing::debug!(%error, "no session yet");
+        tracing::debug!(%error, "cannot open a store session yet");
         tokio::time::sleep(timing::SESSION_PAUSE).await;
     }
     if let Ok(session) = store.begin_session(None).await
         && let Err(error) = identity::write_durably(&path, session.0.to_string().as_bytes())
     {
-        tracing::warn!(%error, "the session's number could not be kept: it stays open in the store after this boot");
+        tracing::warn!(%error, "cannot save the session ID: the session will stay open in the store after a reboot");
     }
 }
 
@@ -56,7 +55,7 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
                 let was_in = last.iter().any(|member| member.node_id() == mesh.me());
                 if was_in && members.iter().all(|member| member.node_id() != mesh.me()) {
                     error!(
-                        "this machine has been removed from the cluster: 'skein node reset' makes it a stranger that can join again"
+                        "this node has been removed from the cluster: run 'skein node reset' before you join again"
                     );
                 }
                 roster.replace(members.clone());

@@ -1,6 +1,4 @@
-//! The agent's settings, as flags give them.
-//!
-//! Decides defaults and that they make sense together. It must not read files.
+//! The agent's configuration from its flags: defaults and validation.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -62,10 +60,10 @@ impl Default for Config {
 /// A setting cannot be found out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    #[error("this machine has no IPv4 address beside loopback: give one with --address")]
+    #[error("this machine has no IPv4 address other than loopback: specify one with --address")]
     NoAddress,
     #[error(
-        "the host name \"{0}\" cannot be a node's name: give one with --name (lower case letters, digits, '-' and '.')"
+        "the host name \"{0}\" is not a valid node name: specify one with --name (lowercase letters, digits, '-' and '.')"
     )]
     BadName(String),
 }

@@ -1,6 +1,5 @@
-//! A new cluster's first member: from nothing, or from a backup.
-//!
-//! Decides what every cluster begins with. It must not be told twice: the caller sees to that.
+//! Creates a cluster on its first node, empty or from a backup, with the initial objects. The caller must
+//! ensure that this runs only once.
 
 use super::*;
 use crate::node::images::copies::repair;
@@ -128,7 +127,7 @@ pub(super) async fn restore_cluster(
 /// What the first member of a cluster is told of it.
 async fn founded(cluster: &Arc<MemberContext>, recovery_key: &SealKey) -> Result<Value, RunError> {
     if !signing::wait_for_keyring(cluster).await {
-        return Err(RunError::Answer("the keyring did not get into the store".into()));
+        return Err(RunError::Answer("the keyring was not written to the store".into()));
     }
     let token = members::join::create_token(cluster, false)
         .await
@@ -145,7 +144,7 @@ async fn write_first_objects(cluster: &Arc<MemberContext>) -> Result<(), RunErro
     }
     let transaction = members::join::joining(&cluster.identity.member, &cluster.store.view());
     cluster.store.transact(transaction, None).await.map_err(RunError::First)?;
-    let kind = Kind::by_name("Namespace").expect("Namespace is a row of the table of kinds");
+    let kind = Kind::by_name("Namespace").expect("Namespace is a built-in kind");
     for name in crate::objects::namespace::FIRST {
         let mut object = Object(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}));
         crate::objects::admission::prepare_create(kind, "", &mut object, clock::wall(), &clock::uuid());

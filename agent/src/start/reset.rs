@@ -1,7 +1,6 @@
-//! `skein node reset`: removes skein from this node.
+//! `skein node reset`: removes this node's pods, kernel network state, and data and run directories.
 //!
-//! Decides what is ours: the pods of the runtime, the fabric's kernel state, the data and run directories. The agent must be stopped.
-//! It must not succeed while a container still runs.
+//! The agent must be stopped. The reset fails if a container is still running.
 
 mod leaving;
 mod processes;
@@ -31,7 +30,7 @@ const KILL_TIMEOUT_MS: u64 = 5_000;
 #[derive(Debug, thiserror::Error)]
 pub enum ResetError {
     #[error(
-        "this machine's agent runs, so nothing was removed; stop the agent first ('systemctl stop skein', if that started it)"
+        "the agent is running, so nothing was removed; stop the agent first ('systemctl stop skein' under systemd)"
     )]
     AgentRuns,
     #[error(

@@ -1,6 +1,4 @@
-//! This process, begun anew as the same one.
-//!
-//! Decides nothing. It must not touch containers: they are not this process's.
+//! Re-executes the agent in the same process. Containers keep running.
 
 use std::time::Duration;
 
@@ -14,7 +12,7 @@ pub fn restart_soon(last: impl FnOnce() + Send + 'static) {
         tokio::time::sleep(Duration::from_millis(300)).await;
         last();
         let cause = exec_self();
-        error!(%cause, "this process could not start itself anew; it ends, and is started again by whoever looks after it");
+        error!(%cause, "the agent cannot restart itself; exiting so that its service manager restarts it");
         std::process::exit(75);
     });
 }

@@ -1,7 +1,7 @@
-//! A new cluster out of a backup: `skein cluster restore` on a machine that belongs to none.
+//! `skein cluster restore`: creates a cluster from a backup, on a machine that is not in one.
 //!
-//! Decides what of a backup the new cluster must not have: the old members, their address blocks, nodes, tokens and keyring. The cluster has a
-//! new id and a new CA, so nobody who belonged to the old one takes it for his.
+//! The old members, address blocks, Nodes, tokens and keyring are dropped. The cluster gets a new ID and CA,
+//! so the old nodes cannot mistake it for theirs.
 
 use std::path::Path;
 
@@ -61,7 +61,7 @@ pub fn restore(data: &Path, identity: &Identity, path: &Path) -> Result<Restored
 }
 
 fn changes(view: &View, own: &Member, from: &str) -> Transaction {
-    let nodes = keys::prefix(Kind::by_name("Node").expect("Node is a row of the table of kinds"), None);
+    let nodes = keys::prefix(Kind::by_name("Node").expect("Node is a built-in kind"), None);
     let mut plan = TransactionBuilder::new();
     // `c/` is what the old cluster was in the midst of: its brake, its doubled members.
     for prefix in [PREFIX, "a/block/", "c/", TOKENS, keyring::PREFIX, nodes.as_str()] {

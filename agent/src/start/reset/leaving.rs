@@ -1,4 +1,4 @@
-//! What a node whose agent is stopped can find out about its data, and tell the cluster, before it is reset.
+//! Before a reset, with the agent stopped: checks for data that only this node has, and notifies the cluster.
 //!
 //! Reads the node's own copy of the cluster state and asks the other members directly, so the check needs no quorum. Nothing
 //! here prevents a reset: what could not be checked becomes a warning.
@@ -47,7 +47,7 @@ pub async fn check(data: &Path, is_final: bool) -> Vec<String> {
         if is_final && !announce(&mesh, &identity).await {
             let name = &identity.member.name;
             warnings.push(format!(
-                "the cluster could not be told of this reset: if \"{name}\" is still a member, it is listed as a holder of images until 'skein node rm {name}'"
+                "the cluster could not be notified of this reset: if \"{name}\" is still a member, it is listed as a holder of images until 'skein node rm {name}'"
             ));
         }
         mesh.shut().await;
@@ -88,7 +88,7 @@ async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> R
     let mut warnings = LastCopies::of(&survey, name).warnings(name);
     let is_cut_off = survey.inventory.0.keys().all(|answered| answered == name);
     if is_cut_off && survey.nodes.0.len() > 1 && !survey.records.is_empty() {
-        warnings.push("could not check the copies on other nodes: none of them answers".into());
+        warnings.push("could not check the copies on other nodes: none of them is reachable".into());
     }
     Ok(warnings)
 }

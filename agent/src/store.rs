@@ -1,6 +1,7 @@
-//! The store as the agent uses it: reads from local views, writes by way of the leader, exactly once.
+//! The agent's handle on the store: reads from local views, and writes through the leader exactly once.
 //!
-//! Decides where a command goes and when it is repeated. The replica runs on a thread of its own (`replica_thread`). It must not know what keys and values mean.
+//! Routes and retries commands, treating keys and values as opaque. The replica runs on its own thread
+//! (`replica_thread`).
 
 mod driver_backlog;
 mod forward;
@@ -50,20 +51,22 @@ pub enum Ask {
 /// Why a transaction was not done, or is not known to be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransactError {
-    #[error("key {} is not as expected (last changed at {actual:?})", String::from_utf8_lossy(&key.0))]
+    #[error("conflict on key {} (last modified at {actual:?})", String::from_utf8_lossy(&key.0))]
     CompareFailed { index: u32, key: Key, actual: Option<Revision> },
-    #[error("the leader that planned this has been replaced (epoch {0:?} counts now)")]
+    #[error("the leader that planned this write has been replaced (the current epoch is {0:?})")]
     StaleEpoch(Epoch),
     #[error(
-        "no leader answered within 3 s: this machine may be cut off from the majority; see 'skein cluster status'. Nothing was written"
+        "no leader responded within 3 s: this node may be cut off from the quorum; see 'skein cluster status'. Nothing was written"
     )]
     NoLeader,
     #[error(
-        "no answer came in time to a write that was under way, as when the leader is lost: it may or may not have happened; look before you repeat it"
+        "the write timed out, possibly because the leader was lost: it may or may not have been applied; check before you retry"
     )]
     Unknown,
     /// The same, and why.
-    #[error("{0}. This write was under way: it may or may not happen then; look before you repeat it")]
+    #[error(
+        "{0}. The write was already in flight: it may or may not be applied later; check before you retry"
+    )]
     NoRoom(String),
     #[error("refused: {0}")]
     Refused(String),
@@ -151,7 +154,7 @@ impl Store {
         let seconds = clock::millis().saturating_sub(self.0.began) / 1_000;
         (*self.0.serving.borrow() != Serving::All).then(|| {
             format!(
-                "no majority has confirmed this machine's state since its agent started {seconds} s ago: the last changes before that may be missing"
+                "no quorum has confirmed this node's state since its agent started {seconds} s ago: the latest changes from before then may be missing"
             )
         })
     }

@@ -1,7 +1,8 @@
-//! What the drivers (controllers, names, the fabric) have not been told of, as they do not look at streams' keys.
+//! Tracks the changes that drivers (controllers, DNS, network) were not woken for, because they ignore the
+//! keys of store streams.
 //!
-//! Decides when they get a newer view all the same: the history (`raft_store::limits`, `timing::HISTORY_MS`) must reach back to the one that they
-//! have, or they read everything anew. Must not know who they are.
+//! They are still given a newer view before theirs falls out of the history (`raft_store::limits`,
+//! `timing::HISTORY_MS`), which would force them to reread everything.
 
 use raft_store::limits::{HISTORY_BYTES, HISTORY_CHANGES};
 use raft_store::timing::HISTORY_MS;

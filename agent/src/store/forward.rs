@@ -1,7 +1,7 @@
-//! Commands on their way to the leader: one stream, many commands, outcomes as they come.
+//! Forwards commands to the leader over one stream, and receives each outcome as it completes.
 //!
-//! Decides what an unanswered command means, and that each term has a stream of its own: a leader that was killed and leads again is another
-//! process, and the stream to the old one may look open for seconds. It must not repeat anything: the caller does, with the same number.
+//! Each Raft term gets a new stream, because the stream to a leader that was killed and re-elected can look
+//! open for seconds. Retries are left to the caller, which reuses the sequence number.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

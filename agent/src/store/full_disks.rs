@@ -1,6 +1,7 @@
-//! Whose store has no room: each machine says so of itself, to all others and without the store, which cannot take it when too many are full.
+//! Tracks the nodes whose store disk is full, and whether the remaining voters still form a quorum.
 //!
-//! Decides whether the voters that are left can still take a write. What a full disk refuses is the replica's.
+//! Each node notifies the others directly, because the store cannot accept writes when too many disks are
+//! full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -66,7 +67,7 @@ pub async fn tell(mesh: Mesh, mut disk_full: watch::Receiver<bool>) {
 /// What an operator is told.
 pub fn told(names: &[String]) -> String {
     format!(
-        "the store's disk is full on {}, and a write needs a majority of the voters: free some space there, and writes go on by themselves",
+        "the store's disk is full on {}, and a write needs a quorum of the voters: free up space there, and writes resume automatically",
         names.join(" and ")
     )
 }

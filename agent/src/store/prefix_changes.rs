@@ -1,7 +1,7 @@
-//! Whether anything below some prefixes has changed since the last look: drivers that wake at every change of the store ask this
-//! before they read documents.
+//! Checks whether any key under some prefixes has changed, so that a driver can skip irrelevant store
+//! updates.
 //!
-//! Decides by the history; where that does not reach back it says yes. Must not miss a change.
+//! If the history does not reach back far enough, it reports a change.
 
 use raft_store::{Revision, View};
 

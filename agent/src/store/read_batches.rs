@@ -1,6 +1,7 @@
-//! Linearizable reads of this machine, together: who comes while a read index is asked for shares the next one.
+//! Batches this node's linearizable reads: those that arrive while a read index request is in flight share
+//! the next one.
 //!
-//! Decides who shares. A read is never served by an index that was asked for before it came.
+//! A read never uses an index that was requested before it arrived.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,7 +1,8 @@
-//! The replica's driver: gathers what waits, lets the replica decide, makes it durable, carries out the effects.
+//! The replica's driver: batches the pending inputs, runs the replica, persists the result and carries out
+//! its effects.
 //!
-//! Decides nothing. It runs on the thread where raft's messages come and go, and that thread
-//! waits for the disk. One batch is one write and one sync. A fatal error ends the process: nothing may be answered after it.
+//! It runs on the thread that sends and receives Raft messages, which blocks on the disk. Each batch is one
+//! write and one sync. A fatal error exits the process, so that nothing is served after it.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -52,15 +53,18 @@ pub enum StoreError {
     #[error("{0}")]
     Open(#[from] OpenError),
     #[error(
-        "this machine is a member, and its store is not in {}. If that is a disk of its own, mount it: the agent is started again by itself. If it is lost, \
-         take this machine off the list on another one ('skein node rm NAME'), then reset it here ('skein node reset') and let it join again",
+        "this node is a cluster member, but its store is missing from {}. If that is a separate disk, mount \
+         it; the agent restarts automatically. If the store is lost, run 'skein node rm NAME' on another \
+         node, then run 'skein node reset' here and join again",
         .0.display()
     )]
     Missing(PathBuf),
     #[error(
-        "the store is an older copy of itself: it was last open at this agent's start {there}, and a newer one at start {last}. What this machine has promised to the others since \
-         is missing from it, so it comes back under a new identity as soon as a leader answers. If the others can elect none, run 'skein cluster recover' on one of them. If there is \
-         no newer state anywhere any more, remove {}, and this copy is taken", mark.display()
+        "the store was rolled back to an older copy: it was last opened at agent start {there}, but a newer \
+         copy was opened at start {last}. It lacks the votes and writes that this node has acknowledged \
+         since, so the node will rejoin under a new identity as soon as a leader responds. If the other \
+         nodes cannot elect a leader, run 'skein cluster recover' on one of them. If no newer state exists \
+         anywhere, remove {} to use this copy", mark.display()
     )]
     Older { there: u64, last: u64, mark: PathBuf },
     /// An earlier life of the agent found out that it does not hold what it had promised.
@@ -322,7 +326,7 @@ impl Thread {
     }
 
     fn fail(&self, fatal: &Fatal) -> ! {
-        error!(%fatal, "the store has failed; this agent ends so that nothing wrong is answered");
+        error!(%fatal, "the store has failed; the agent is exiting to avoid serving wrong data");
         if let Fatal::RolledBack { .. } = fatal {
             (self.distrusted)(&fatal.to_string());
         }

@@ -1,7 +1,8 @@
-//! What the answer to one try of a command means for the command.
+//! Decides from the outcome of one attempt whether a command is finished or retried, and what to report on a
+//! timeout.
 //!
-//! Decides whether it is settled or tried again, and what is known when the time is over. It must not call a command "not done"
-//! once a try of it may have taken effect, whatever a later try is told.
+//! Once any attempt may have been applied, the command is never reported as not applied, whatever later
+//! attempts return.
 
 use raft_store::{Outcome, Refusal};
 

@@ -1,7 +1,7 @@
-//! Whether local reads are served after a start, and as what.
+//! Decides when local reads are served after the agent starts.
 //!
-//! Decides when the local state is as new as what this machine showed before, and when it is shown although nobody can say so
-//! (docs/decisions/0223). Whoever asks for the newest state is not served by this.
+//! They are served once the local state is as new as what this node served before, or marked as possibly
+//! stale if that cannot be confirmed (docs/decisions/0223). Linearizable reads are not affected.
 
 use crate::timing;
 

@@ -1,8 +1,10 @@
-//! Sessions of one boot, side by side: each has 64 requests under way, and none that is older than its window of 256 answers.
+//! The pool of store sessions for this boot. Each session has up to 64 requests in flight, all within its
+//! window of 256 responses.
 //!
-//! Decides which session a request belongs to, and when it may begin. Sessions beyond the first are opened when they are first needed.
+//! Assigns requests to sessions, and opens additional sessions on demand.
 //!
-//! A session's number: 16 bits that say that it is so made, 16 of its member's id, 30 random ones of the boot, two for the lane.
+//! A session ID consists of a 16-bit format marker, 16 bits of the node ID, 30 random bits for the boot, and
+//! 2 bits for its position in the pool.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};

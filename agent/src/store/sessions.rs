@@ -1,6 +1,6 @@
-//! Sessions of machines that are no members any more: nobody's next boot ends them, so the leader does.
+//! The leader periodically closes the sessions of removed nodes, which will not boot again to close them.
 //!
-//! Decides when it looks. Whose a session is, its number says (`crate::store`).
+//! A session's ID identifies its node (`crate::store`).
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub async fn keep(cluster: &Arc<MemberContext>) {
         let members: Vec<_> = in_view(&view).iter().map(Member::node_id).collect();
         let ended = cluster.store.end_sessions_of_strangers(&view, &members).await;
         if ended > 0 {
-            tracing::info!(ended, "sessions of machines that are no members any more were ended");
+            tracing::info!(ended, "closed the store sessions of removed nodes");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The handle on a store whose replica is alone.
+//! Tests the store handle against a single replica.
 
 use std::pin::pin;
 use std::sync::Mutex;

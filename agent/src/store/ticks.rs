@@ -1,7 +1,8 @@
-//! raft's clock on the replica's thread: how many ticks have passed, and whether before or after what came.
+//! Counts Raft ticks on the replica thread, and orders them relative to received messages.
 //!
-//! Decides what counts as silence. A follower's thread that did not listen, because it waited for the disk or was given no processor, may have
-//! been spoken to: it looks first at what came, and if a member spoke, the time before counts for nothing. Must not read a clock.
+//! A follower that was blocked on the disk or starved of CPU may have unread messages. It processes them
+//! first and, if one came from a member, discards the elapsed ticks instead of counting them as silence. The
+//! caller passes in the time.
 
 use raft_store::timing::{HEARTBEAT_MS, TICK_MS};
 

@@ -1,6 +1,6 @@
-//! The member list: who belongs to the cluster, with key, address and address block.
+//! The member list: each node's key, address and pod address block.
 //!
-//! Decides the form of the records and what follows from them. It must not decide who is alive ([`crate::members::liveness`]).
+//! Whether a node is alive is decided in [`crate::members::liveness`].
 
 pub(crate) mod address;
 pub(crate) mod brake;

@@ -1,6 +1,6 @@
-//! This machine's address towards the others: when it changes, the member list is told, and the agent begins anew with it.
+//! Detects a change of this node's IP address, updates the member list and restarts the agent.
 //!
-//! Decides which address is the new one. It must not leave an address that this machine still has.
+//! An address is kept for as long as the machine still has it.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -25,9 +25,9 @@ const RETRY: Duration = Duration::from_secs(3);
 /// The new address could not be told.
 #[derive(Debug, thiserror::Error)]
 enum MoveError {
-    #[error("{0} is listed as the address of member \"{1}\", which answers there")]
+    #[error("{0} is the address of node \"{1}\", which is responding there")]
     Taken(IpAddr, String),
-    #[error("this machine is not on the member list")]
+    #[error("this node is not on the member list")]
     Unlisted,
     #[error(transparent)]
     Store(#[from] TransactError),
@@ -49,12 +49,12 @@ pub async fn run(cluster: Arc<MemberContext>) {
         let Some(new) = settled else { continue };
         match take(&cluster, new).await {
             Ok(()) => {
-                info!(old = %listed, %new, "this machine has another address: the cluster knows, the agent starts anew with it");
+                info!(old = %listed, %new, "this node's address changed and the member list is updated: restarting the agent");
                 restart_soon(|| {});
                 return;
             }
             Err(error) => {
-                warn!(old = %listed, %new, %error, "this machine has another address, and the cluster does not know it yet");
+                warn!(old = %listed, %new, %error, "this node's address changed, but the member list could not be updated yet");
                 tokio::time::sleep(RETRY).await;
             }
         }

@@ -1,7 +1,6 @@
-//! The brake on replacing pods after too many deaths at once: its record in the store, so that it outlives a leader.
+//! The stored record of the eviction pause, which lets the pause survive a change of leader.
 //!
-//! Decides the record's form. It must not decide when the brake is pulled or let go ([`crate::members::liveness`]); nothing is written
-//! while neither happens.
+//! [`crate::members::liveness`] decides when the pause starts and ends. The record is written only then.
 
 use raft_store::{Transaction, View};
 use serde::{Deserialize, Serialize};
@@ -55,5 +54,5 @@ pub async fn confirm_dead(store: &Store) -> Result<bool, api::errors::ApiError> 
             Err(error) => return Err(write_error(error)),
         }
     }
-    Err(api::errors::ApiError::Unavailable("the brake is being changed by others; try again".into()))
+    Err(api::errors::ApiError::Unavailable("the eviction pause was changed concurrently; try again".into()))
 }

@@ -1,7 +1,7 @@
-//! One member, one machine: whether two run as the same, after a disk was copied or a virtual machine cloned.
+//! Handles two machines that run with the same node identity, after a disk or virtual machine was cloned.
 //!
-//! [`super::incarnations`] decides it. Both are told and stay down until a person has decided: what the two have promised in one name cannot be
-//! kept.
+//! [`super::incarnations`] detects this. Both agents stop until an operator intervenes, because their Raft
+//! votes and acknowledgements may conflict.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
@@ -30,14 +30,14 @@ pub fn answer(cluster: &MemberContext, from: NodeId, number: u64, place: &str) -
 /// Says, and writes down, that two run as one member.
 pub fn tell(cluster: &MemberContext, from: NodeId, [one, other]: &[String; 2]) -> Response {
     let name = cluster.roster.get(from).map_or_else(|| from.to_string(), |member| member.name);
-    error!(%name, %one, %other, "two machines run as the same member: a disk was copied; both are refused");
+    error!(%name, %one, %other, "two machines have the same node identity because a disk was cloned; rejecting both");
     let places = format!("{one} and {other}");
     // The other one may speak to another member: the store tells it, and everybody.
     let (store, record) =
         (cluster.store.clone(), TransactionBuilder::new().put(&key(&name), &places).build());
     clock::spawn(async move {
         if let Err(error) = store.transact(record, None).await {
-            error!(%error, "this could not be written into the store: only who asks here is told");
+            error!(%error, "cannot record the duplicate identity in the store: only machines that contact this node are notified");
         }
     });
     Response::Doubled(places)
@@ -109,14 +109,16 @@ pub fn stop_as_doubled(data: &Path, name: &str, places: &str) -> ! {
     let why = said(name, places);
     error!("{why}");
     if let Err(error) = identity::write_durably(&mark(data), why.as_bytes()) {
-        error!(%error, "this could not be written down: the agent will come back, and be refused again");
+        error!(%error, "cannot record the duplicate identity on disk: the agent will restart and be rejected again");
     }
     std::process::exit(71);
 }
 
 fn said(name: &str, places: &str) -> String {
     format!(
-        "two machines run as member {name}: {places}. The disk of one is a copy of the other's, and neither's store can be trusted any more. Run 'skein node rm {name}' on another member, 'skein node reset' on both, and join again under different names"
+        "two machines are running as node {name}: {places}. One disk is a clone of the other, so neither \
+         store can be trusted. Run 'skein node rm {name}' on another node and 'skein node reset' on both \
+         machines, then join them again under different names"
     )
 }
 

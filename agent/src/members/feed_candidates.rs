@@ -1,6 +1,7 @@
-//! Whom the store may ask for a feed: the members, and which of them this machine suspects. Suspicion can be wrong, so they are named too.
+//! Lists the nodes that the store can replicate from, and marks those that this node suspects.
 //!
-//! Decides nothing: `raft_store` chooses among them, and learns by itself who does not answer.
+//! Suspected nodes are included because a suspicion can be wrong. `raft_store` chooses among them, and
+//! detects unresponsive ones itself.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,5 @@
-//! Gossip's driver: carries packets, timers and exchanges between the membership core and the mesh.
-//!
-//! Decides nothing. Runs on the mesh's thread, as its packets do.
+//! The gossip driver: passes packets, timers and state exchanges between the membership core and the mesh.
+//! Runs on the mesh thread.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub fn start(
                     Effect::Send { to, bytes } => mesh.send_datagram(to, &Datagram::Gossip(bytes)),
                     Effect::Wake { after, timer } => wake(mesh.timers().after(after), back.clone(), timer),
                     Effect::Suspects(set) => {
-                        tracing::info!(suspects = ?set.iter().map(ToString::to_string).collect::<Vec<_>>(), "suspected members changed");
+                        tracing::info!(suspects = ?set.iter().map(ToString::to_string).collect::<Vec<_>>(), "the set of suspected nodes changed");
                         suspects.send_replace(set);
                     }
                 }

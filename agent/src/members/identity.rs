@@ -1,7 +1,6 @@
-//! What a machine knows of itself: its files below `DATA/member`.
+//! This node's identity: the files in `DATA/member`, written so that they survive a power failure.
 //!
-//! Decides their form and that they survive a power cut. While the agent runs only join, init and the
-//! renewal of the certificate write it.
+//! While the agent runs, only join, init and certificate renewal write them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -62,9 +61,10 @@ pub struct Identity {
 pub enum IdentityError {
     #[error("{}: {cause}", path.display())]
     File { path: PathBuf, cause: io::Error },
-    #[error("{} cannot be read as an identity: {cause}; restore it from a backup, or run 'skein node rm' for this machine on another member, 'skein node reset' here, and join again", path.display())]
+    #[error("cannot read the node identity in {}: {cause}; restore it from a backup, or run 'skein node rm' for \
+     this node on another node, then run 'skein node reset' here and join again", path.display())]
     Damaged { path: PathBuf, cause: serde_json::Error },
-    #[error("the key of this machine: {0}")]
+    #[error("cannot use this node's key: {0}")]
     Key(#[from] pki::PkiError),
 }
 
@@ -157,7 +157,7 @@ pub fn founded(data: &Path) -> Result<(), IdentityError> {
 pub fn remember(data: &Path, members: &[Member]) {
     let text = serde_json::to_vec(members).unwrap_or_default();
     if let Err(error) = write_durably(&data.join("member").join(MEMBERS), &text) {
-        tracing::warn!(%error, "the member list could not be kept beside the store");
+        tracing::warn!(%error, "cannot save the local copy of the member list");
     }
 }
 
@@ -251,7 +251,7 @@ pub fn saw_store(data: &Path, boot: u64, node: NodeId) -> Result<(), IdentityErr
     let mark = Mark { boot, node };
     let Err(error) = mark.write(&Stores::below(data).boot()) else { return mark.write(&seen) };
     // A full disk keeps nobody from starting. What stands beside the identity must not be ahead of the store then.
-    tracing::warn!(%error, "whether the store is put back to an older copy will be told by earlier starts only");
+    tracing::warn!(%error, "cannot record this start in the store: rollback detection relies on earlier starts only");
     if seen.exists() { Ok(()) } else { Mark { boot: 0, node }.write(&seen) }
 }
 
@@ -316,7 +316,7 @@ pub fn set_store_aside(data: &Path, now: i64) -> Result<(), IdentityError> {
         fs::remove_file(&seen).map_err(|cause| IdentityError::File { path: seen, cause })?;
     }
     if let Some(kept) = Stores::below(data).put_aside(&format!("left-{now}"))? {
-        tracing::warn!(kept = %kept.display(), "a store without an identity lay here and was put aside");
+        tracing::warn!(kept = %kept.display(), "found a store without a node identity and moved it aside");
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! Whether two processes run as one member, by what was heard of each.
+//! Detects two agents that run with the same node identity.
 //!
-//! Each start of an agent is an incarnation of its member: it draws a number and says it now and then. One that another has taken the place
-//! of is over; if it speaks again later, both run. It must not decide which is the right one.
+//! Each start of an agent is an incarnation, with a random number that it announces periodically. If a
+//! superseded incarnation is heard again, both are running. There is no way to tell which is the original.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Letting a machine in, and out: token, name, key, address block, Node object.
+//! Adds and removes nodes: checks the token and name, and manages the key, address block and Node object.
 //!
-//! Decides who becomes a member and as what, and who may be removed. It must not answer before the change is committed.
+//! A request is answered only after the change is committed.
 
 use std::time::Duration;
 
@@ -28,24 +28,24 @@ const TOKEN_CLOCKS_S: i64 = 86_400;
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(
-        "the token is not known here, has expired, or ended when a member was removed: print a new one with 'skein token create' on a member"
+        "the join token is unknown, has expired, or was invalidated when a node was removed: create a new one with 'skein token create' on a cluster node"
     )]
     Token,
     #[error(
-        "the name \"{0}\" is taken by another member: choose another with --name, or remove that member first ('skein node rm {0}') if it is gone or has lost its disk, and print a new token"
+        "the name \"{0}\" is taken by another node: choose another with --name. If that node is gone or has lost its disk, remove it ('skein node rm {0}') and create a new token"
     )]
     Name(String),
     #[error(
-        "the address {0} is taken by member \"{1}\": choose another with --address, or remove that member first and print a new token"
+        "the address {0} is taken by node \"{1}\": choose another with --address, or remove that node and create a new token"
     )]
     Address(std::net::SocketAddr, String),
     #[error(
-        "this machine is a member already, under the name \"{0}\" (an earlier join got that far): join with --name {0}, or remove that member first with 'skein node rm {0}' and print a new token"
+        "an earlier join already registered this machine as \"{0}\": join with --name {0}, or run 'skein node rm {0}' and create a new token"
     )]
     KnownAs(String),
-    #[error("\"{0}\" cannot be a node's name: lower case letters, digits, '-' and '.' only")]
+    #[error("invalid node name \"{0}\": use only lowercase letters, digits, '-' and '.'")]
     BadName(String),
-    #[error("all 254 address blocks are in use")]
+    #[error("all 254 pod address blocks are in use")]
     Blocks,
     #[error("{0}")]
     Pki(#[from] pki::PkiError),
@@ -93,7 +93,7 @@ pub async fn admit(cluster: &MemberContext, request: &JoinRequest, supported: Su
     match signing::ask(cluster, Request::Enrol(request.clone())).await {
         Response::Admitted(answer) => answer,
         Response::Refused(why) => JoinAnswer::Refused(why),
-        _ => JoinAnswer::Refused("the leader's answer makes no sense".into()),
+        _ => JoinAnswer::Refused("invalid response from the leader".into()),
     }
 }
 
@@ -206,16 +206,17 @@ async fn add(
 /// A machine is not let out.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
-    #[error("there is no member \"{0}\": 'skein node ls' lists them")]
+    #[error("node \"{0}\" not found: list the nodes with 'skein node ls'")]
     Unknown(String),
     #[error(
-        "\"{0}\" is alive: run 'skein node reset' on it first, with its agent stopped, and wait until it is dead here; or add --force, then its pods run on there until you reset it"
+        "node \"{0}\" is alive: stop its agent, run 'skein node reset' on it, and wait until it is no \
+         longer shown as alive; or add --force, which leaves its pods running until you reset it"
     )]
     Alive(String),
-    #[error("\"{0}\" alone keeps the cluster's state: join a third machine first, then remove it")]
+    #[error("node \"{0}\" is the only voter: join a third node before you remove it")]
     OnlyVoter(String),
     #[error(
-        "without \"{0}\" only {1} of {2} voters would be alive, and nothing could be written any more: bring a machine back first"
+        "without \"{0}\" only {1} of {2} voters would be alive, and the cluster would lose its quorum: bring a failed node back first"
     )]
     Quorum(String, usize, usize),
     #[error("{0}")]
@@ -301,7 +302,7 @@ fn may_leave(
 
 /// Keys of a member's record, its block and its Node object.
 pub fn keys_of(name: &str, block: u8) -> [String; 3] {
-    let node_kind = Kind::by_name("Node").expect("Node is a row of the table of kinds");
+    let node_kind = Kind::by_name("Node").expect("Node is a built-in kind");
     [members::key(name), format!("a/block/{block}"), keys::object(node_kind, "", name)]
 }
 

@@ -1,7 +1,7 @@
-//! What runs while this machine leads beside the controllers: deaths, the raft members, copies of images.
+//! The leader's tasks other than the controllers: failure detection, Raft membership and image replication.
 //!
-//! Decides by its cores ([`crate::members::liveness`], [`raft_store::autopilot`]); the driver carries their effects out with the leader's epoch, so that a
-//! deposed leader's decisions are refused.
+//! [`crate::members::liveness`] and [`raft_store::autopilot`] make the decisions. This driver applies them
+//! with the leader's epoch, so those of a deposed leader are rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -151,9 +151,12 @@ fn members_input(cluster: &MemberContext) -> Input {
 /// Writes the brake down, so that the next leader finds it. Before the death that pulled it: no controller sees one without
 /// the other.
 async fn write_brake(cluster: &MemberContext, epoch: Epoch, on: bool) -> bool {
-    warn!(on, "brake on replacing pods after too many deaths at once; 'skein node confirm-dead' releases it");
+    warn!(
+        on,
+        "eviction pause changed; it applies when many nodes fail at once, and 'skein node confirm-dead' ends it"
+    );
     let written = cluster.store.transact(brake::decided(on), Some(epoch)).await;
-    written.inspect_err(|error| warn!(%error, "the brake could not be written")).is_ok()
+    written.inspect_err(|error| warn!(%error, "cannot write the eviction pause to the store")).is_ok()
 }
 
 fn ask(
@@ -167,7 +170,7 @@ fn ask(
         let found = found(&cluster, voter, node).await;
         if found == Some(Found::Agent) {
             let name = |id| cluster.roster.get(id).map(|member| member.name).unwrap_or_default();
-            info!(node = %name(node), voter = %name(voter), "suspected, and reached by a voter: not dead");
+            info!(node = %name(node), voter = %name(voter), "a voter reached the suspected node: it is not dead");
         }
         let _ = reports.send(Input::Report { inquiry, voter, found });
     });
@@ -190,7 +193,7 @@ async fn found(cluster: &MemberContext, voter: NodeId, node: NodeId) -> Option<F
 }
 
 fn nodes() -> &'static Kind {
-    Kind::by_name("Node").expect("Node is a row of the table of kinds")
+    Kind::by_name("Node").expect("Node is a built-in kind")
 }
 
 /// Writes down how a machine is: its Ready condition becomes Unknown, the node is tainted. Whether nothing is left to be written.
@@ -198,13 +201,12 @@ async fn declare(cluster: &Arc<MemberContext>, epoch: Epoch, id: NodeId, health:
     let Some(member) = cluster.roster.get(id) else { return true };
     let key = keys::object(nodes(), "", &member.name);
     let (reason, message) = match health {
-        Health::Away => (
-            "AgentAway",
-            "the machine answers and its agent does not: its pods go on without anyone to look after them",
-        ),
-        _ => ("NodeDead", "does not answer: its pods are replaced elsewhere"),
+        Health::Away => {
+            ("AgentAway", "the node is up but its agent is unreachable: its pods keep running unmanaged")
+        }
+        _ => ("NodeDead", "the node is unreachable: replacing its pods"),
     };
-    info!(node = %member.name, ?health, "a majority of the voters has had no answer of its agent for {} ms", timing::DEATH_SILENCE.as_millis());
+    info!(node = %member.name, ?health, "a majority of the voters had no response from the node's agent for {} ms", timing::DEATH_SILENCE.as_millis());
     for _ in 0..8 {
         let view = cluster.store.view();
         let Some(entry) = view.get(key.as_bytes()) else { return true };
@@ -223,7 +225,7 @@ async fn declare(cluster: &Arc<MemberContext>, epoch: Epoch, id: NodeId, health:
             }
             Err(crate::store::TransactError::CompareFailed { .. }) => {}
             Err(error) => {
-                warn!(%error, "what became of the machine could not be written");
+                warn!(%error, "cannot write the node's health to the store");
                 return false;
             }
         }

@@ -1,7 +1,8 @@
-//! Who is dead: the leader's decision from direct probes by the voters, as a synchronous core.
+//! The leader's failure detector, as a synchronous core: decides from the voters' direct probes whether a
+//! node is dead, has only lost its agent, or is back, and when eviction pauses.
 //!
-//! Decides death, whether only an agent is away, return, and the brake on mass replacement. It must not take gossip's word for a death: a
-//! suspicion only starts an inquiry, and any voter that reaches the node ends it.
+//! Gossip alone never marks a node dead. A suspicion only starts a round of probes, and any voter that
+//! reaches the node clears it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! Membership by gossip: SWIM with suspicion and incarnations (`foca`), as a synchronous core.
+//! Gossip membership, as a synchronous core: SWIM with suspicion and incarnations (`foca`).
 //!
-//! Decides whom this machine suspects. That is a hint and this machine's view only: it must not declare anyone dead
-//! ([`crate::members::liveness`] does) and writes nothing.
+//! The result is the set of nodes that this node suspects, which is only a local hint.
+//! [`crate::members::liveness`] declares nodes dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};

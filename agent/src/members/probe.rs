@@ -1,7 +1,7 @@
-//! Direct probes: is that machine's agent there, or at least its kernel? Pings by datagram, 100 ms apart, for as long as a death takes
-//! to decide, and beside them connections to the port of its API.
+//! Probes whether another node's agent, or at least its kernel, responds.
 //!
-//! Decides only whether an answer came. What follows is [`crate::members::liveness`]'s.
+//! Sends a ping datagram every 100 ms until the failure timeout, and also connects to the node's API port.
+//! [`crate::members::liveness`] interprets the result.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;

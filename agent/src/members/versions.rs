@@ -1,7 +1,7 @@
-//! The cluster's version: what its members' binaries support, and raising it.
+//! The cluster version: checks that a joining node supports it, and raises it once every node supports a
+//! newer one ([`raft_store::version`]).
 //!
-//! Decides who is let in by it, and carries out what [`raft_store::version`] decides: the leader raises the version once every member on
-//! the list supports more. It must not lower it, and must not guess for a member that has said nothing.
+//! The version is never lowered, and nothing is assumed about a node that has not reported its versions.
 
 use std::sync::Arc;
 
@@ -45,11 +45,11 @@ async fn settle(cluster: &MemberContext, epoch: Epoch, view: &View) -> bool {
     };
     match cluster.store.propose_here(Command::SetVersion { version, epoch }).await {
         Some(Outcome::Applied { .. }) => {
-            info!(%version, "the cluster is raised: every member supports it");
+            info!(%version, "raised the cluster version: every node supports it");
             true
         }
         outcome => {
-            warn!(%version, ?outcome, "the cluster could not be raised yet");
+            warn!(%version, ?outcome, "cannot raise the cluster version yet");
             false
         }
     }
@@ -61,7 +61,7 @@ pub fn misfit(cluster: Version, binary: Supported) -> Option<String> {
     let how = match () {
         () if binary.holds(cluster) => return None,
         () if newest < cluster => "too old: upgrade skein on this machine, then join again",
-        () => "too new: upgrade skein on all members first, or join with the version that they run",
+        () => "too new: upgrade skein on all nodes first, or join with the version that they run",
     };
     Some(format!(
         "the cluster is at version {cluster}, and the binary on this machine supports {oldest} to {newest}: it is {how}"
@@ -93,6 +93,6 @@ mod tests {
         assert!(
             misfit(Version(2), binary(1, 1)).is_some_and(|why| why.contains("upgrade skein on this machine"))
         );
-        assert!(misfit(Version(2), binary(3, 4)).is_some_and(|why| why.contains("on all members first")));
+        assert!(misfit(Version(2), binary(3, 4)).is_some_and(|why| why.contains("on all nodes first")));
     }
 }

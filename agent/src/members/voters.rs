@@ -1,7 +1,7 @@
-//! The autopilot's driver: what the cluster knows of its members goes in, changes of the raft members come out.
+//! The driver of [`raft_store::autopilot`], which chooses the voters.
 //!
-//! Decides only what the core ([`raft_store::autopilot`]) is told: zones and drains come from the Node objects, the pinned count
-//! from the store. It must not choose voters itself.
+//! Passes it the zones and drains from the Node objects and the configured number of voters, and applies its
+//! Raft membership changes.
 
 pub(crate) mod advice;
 
@@ -73,13 +73,13 @@ pub async fn keep(cluster: &Arc<MemberContext>, epoch: Epoch) {
                 // Who votes may lead, and who leads must be able to open the keyring.
                 Next::Change(_) if !sealed => {}
                 Next::HandOver(to) => {
-                    info!(to = %name(cluster, *to), "this machine is drained, its disk is full, or it is not to vote much longer: it hands over");
+                    info!(to = %name(cluster, *to), "transferring leadership: this node is drained, has a full disk, or is about to stop being a voter");
                     cluster.store.input(raft_store::Input::TransferLeadership { to: *to });
                 }
                 Next::Change(changes) => {
                     let outcome = cluster.store.change_members(changes.clone()).await;
                     if next != told {
-                        info!(?changes, ?outcome, "raft members");
+                        info!(?changes, ?outcome, "changing the Raft membership");
                     }
                 }
             }
@@ -123,7 +123,7 @@ pub fn pinned(view: &View) -> Option<usize> {
 }
 
 fn node_kind() -> &'static Kind {
-    Kind::by_name("Node").expect("Node is a row of the table of kinds")
+    Kind::by_name("Node").expect("Node is a built-in kind")
 }
 
 /// How many members may vote.
@@ -187,7 +187,7 @@ pub fn parse_pinned(value: &Value) -> Result<Option<usize>, String> {
     match text.as_str() {
         "auto" => Ok(None),
         "1" | "3" | "5" | "7" => Ok(text.parse().ok()),
-        _ => Err(format!("{text} is not a count of voters: say auto, 1, 3, 5 or 7")),
+        _ => Err(format!("invalid number of voters {text}: use auto, 1, 3, 5 or 7")),
     }
 }
 

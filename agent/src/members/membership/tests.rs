@@ -1,4 +1,4 @@
-//! A few cores with packets and timers carried by hand, in virtual time.
+//! Tests several membership cores with simulated packets and virtual time.
 
 use super::*;
 

@@ -1,6 +1,5 @@
-//! What `skein cluster status` says of the voters, and what to do about it.
-//!
-//! Decides which loss would hurt most. It must not choose voters (`raft_store::autopilot`), nor look at anything but members.
+//! The advice about voters in `skein cluster status`: how many failures the cluster can survive, and what to
+//! do about it.
 
 use std::collections::BTreeSet;
 
@@ -51,10 +50,11 @@ impl Votes<'_> {
         let changes = !self.outgoing.is_empty();
         let up = self.up(self.voters);
         if let Some(set) = self.sets().find(|set| self.up(set) * 2 <= set.len()) {
-            let midst = if changes { " in the midst of a change of voters" } else { "" };
+            let midst = if changes { " during a change of voters" } else { "" };
             return Some(format!(
-                "{} of {} voters answer{midst}, which is no majority: nothing can be written, pods keep running. Start the others; if they \
-                 are lost for good, 'skein cluster recover' says how to go on without them",
+                "{} of {} voters are reachable{midst}, which is not a quorum: writes fail, but pods keep \
+                 running. Start the other voters; if they are permanently lost, run 'skein cluster recover' \
+                 for instructions",
                 self.up(set),
                 set.len()
             ));
@@ -62,22 +62,22 @@ impl Votes<'_> {
         match self.voters {
             _ if !leader => Some("no leader at the moment; an election takes about a second".into()),
             _ if changes => Some(match self.indispensable() {
-                none if none.is_empty() => "voters are being exchanged, which takes seconds".into(),
+                none if none.is_empty() => "the voters are changing, which takes a few seconds".into(),
                 some => format!(
-                    "voters are being exchanged: until this is done, in seconds, the cluster does not survive the loss of {}",
+                    "the voters are changing: for a few seconds, the cluster cannot survive the loss of {}",
                     names(some)
                 ),
             }),
             [only] => Some(match 3usize.saturating_sub(eligible) {
                 0 => format!(
-                    "one disk: until the newcomers have caught up and vote, the cluster does not survive the loss of {}",
+                    "one voter: until the new nodes have caught up and become voters, the cluster cannot survive the loss of {}",
                     name(*only)
                 ),
-                1 => "one disk: not redundant until a third machine joins".into(),
-                missing => format!("one disk: not redundant until {missing} more machines join"),
+                1 => "one voter: not redundant until a third node joins".into(),
+                missing => format!("one voter: not redundant until {missing} more nodes join"),
             }),
             voters if up == voters.len() / 2 + 1 && up < voters.len() => Some(format!(
-                "{up} of {} voters answer: one more loss stops writes. Start the missing one, or add a machine and it takes the place",
+                "{up} of {} voters are reachable: one more failure stops writes. Start the missing voter, or add a node to replace it",
                 voters.len()
             )),
             _ => None,
@@ -102,16 +102,20 @@ mod tests {
 
     #[test]
     fn while_one_becomes_three_the_first_is_named_as_the_one_that_must_not_be_lost() {
-        assert!(said(&[1], &[], &[1, 2, 3], 3).ends_with("does not survive the loss of host1"));
+        assert!(said(&[1], &[], &[1, 2, 3], 3).ends_with("cannot survive the loss of host1"));
         let text = said(&[1, 2, 3], &[1], &[1, 2, 3], 3);
-        assert!(text.contains("until this is done") && text.ends_with("the loss of host1"), "{text}");
+        assert!(
+            text.contains("the voters are changing: for a few seconds")
+                && text.ends_with("the loss of host1"),
+            "{text}"
+        );
         assert_eq!(said(&[1, 2, 3], &[], &[1, 2, 3], 3), "");
     }
 
     #[test]
     fn a_majority_of_the_new_ones_alone_is_none() {
         let text = said(&[1, 2, 3], &[1], &[2, 3], 3);
-        assert!(text.starts_with("0 of 1 voters answer in the midst of a change of voters"), "{text}");
+        assert!(text.starts_with("0 of 1 voters are reachable during a change of voters"), "{text}");
         assert!(text.contains("skein cluster recover"), "{text}");
     }
 
@@ -120,14 +124,18 @@ mod tests {
         let text = said(&[1, 2, 4], &[1, 2, 3], &[1, 2, 4], 3);
         assert!(text.ends_with("the loss of host1 or host2"), "{text}");
         let text = said(&[1, 2, 4], &[1, 2, 3], &[1, 2, 3, 4], 4);
-        assert_eq!(text, "voters are being exchanged, which takes seconds");
+        assert_eq!(text, "the voters are changing, which takes a few seconds");
     }
 
     #[test]
     fn losses_outside_of_a_change_are_told_as_ever() {
-        assert!(said(&[1, 2, 3], &[], &[1, 2], 3).starts_with("2 of 3 voters answer: one more loss"));
-        assert!(said(&[1, 2, 3], &[], &[1], 3).starts_with("1 of 3 voters answer, which is no majority"));
-        assert_eq!(said(&[1], &[], &[1], 1), "one disk: not redundant until 2 more machines join");
-        assert_eq!(said(&[1], &[], &[1, 2], 2), "one disk: not redundant until a third machine joins");
+        assert!(
+            said(&[1, 2, 3], &[], &[1, 2], 3).starts_with("2 of 3 voters are reachable: one more failure")
+        );
+        assert!(
+            said(&[1, 2, 3], &[], &[1], 3).starts_with("1 of 3 voters are reachable, which is not a quorum")
+        );
+        assert_eq!(said(&[1], &[], &[1], 1), "one voter: not redundant until 2 more nodes join");
+        assert_eq!(said(&[1], &[], &[1, 2], 2), "one voter: not redundant until a third node joins");
     }
 }

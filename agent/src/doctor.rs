@@ -1,6 +1,6 @@
-//! Whether machines have what a cluster needs, and reach each other.
+//! `skein doctor`: checks that the nodes meet the requirements and can reach each other.
 //!
-//! Decides who looks at what. Everything is tried rather than read from settings, and nothing stays changed.
+//! Checks test actual behaviour instead of reading settings, and leave nothing changed.
 
 mod machine;
 mod peer;
@@ -74,7 +74,7 @@ pub(crate) async fn everywhere(cluster: &MemberContext, has_joined: bool) -> Vec
             _ if has_joined => Vec::new(),
             _ => vec![Finding::of(
                 "agent",
-                Err("no answer: the machine is off or cut off, or its agent is stopped ('systemctl start skein') or an older one. 'skein doctor' there tells".into()),
+                Err("no response: the node is down or partitioned, or its agent is stopped ('systemctl start skein') or too old. Run 'skein doctor' on that node".into()),
             )],
         };
         (member.name, found)

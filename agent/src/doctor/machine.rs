@@ -1,4 +1,4 @@
-//! What one machine needs: kernel, modules, cgroups, a firewall that lets pods be, a disk that syncs and has room.
+//! Checks of the local machine: kernel, modules, cgroups, firewall, disk sync speed and free space.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -41,14 +41,14 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
 pub async fn firewall(config: &Config) -> Finding {
     let ports = [(config.api_port, "tcp"), (config.mesh_port, "udp")];
     let found = blocking(move || netfabric::firewall_in_the_way(&ports)).await.ok().flatten();
-    Finding::of("firewall", found.map_or(Ok("no chain of nftables drops pods' traffic".into()), Err))
+    Finding::of("firewall", found.map_or(Ok("no nftables chain drops pod traffic".into()), Err))
 }
 
 /// Of a machine that is no member.
 pub(super) fn own_ports(config: &Config) -> Finding {
     let any = Ipv4Addr::UNSPECIFIED;
     let taken = |port: u16, of: &str| {
-        format!("{port}/{of} is taken: end the program that 'ss -lnp --{of} sport = :{port}' shows")
+        format!("{port}/{of} is in use: stop the program that 'ss -lnp --{of} sport = :{port}' shows")
     };
     // An overlay outlives its agent.
     let is_ours = nix::ifaddrs::getifaddrs()
@@ -59,7 +59,7 @@ pub(super) fn own_ports(config: &Config) -> Finding {
             () if TcpListener::bind((any, config.api_port)).is_err() => Err(taken(config.api_port, "tcp")),
             () if UdpSocket::bind((any, config.mesh_port)).is_err() => Err(taken(config.mesh_port, "udp")),
             () if !is_ours && UdpSocket::bind((any, VXLAN_PORT)).is_err() => Err(format!(
-                "{VXLAN_PORT}/udp is taken: remove the overlay that 'ip -d link show type vxlan' shows"
+                "{VXLAN_PORT}/udp is in use: remove the overlay that 'ip -d link show type vxlan' shows"
             )),
             () => {
                 Ok(format!("{}/tcp, {}/udp and {VXLAN_PORT}/udp are free", config.api_port, config.mesh_port))
@@ -76,7 +76,7 @@ fn kernel(release: &str) -> Found {
     match release.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge(OLDEST_KERNEL) {
         true => Ok(release.into()),
         false => Err(format!(
-            "{release} is older than 5.10: install a newer one ('apt install linux-image-amd64') and reboot"
+            "{release} is older than 5.10: install a newer kernel ('apt install linux-image-amd64') and reboot"
         )),
     }
 }
@@ -91,7 +91,7 @@ fn overlayfs() -> Found {
     match read("/proc/filesystems").contains("\toverlay\n") || is_loadable() {
         true => Ok("vxlan, nf_tables, overlay".into()),
         false => {
-            Err("there is no overlayfs: install the kernel's full module package, then 'modprobe overlay'"
+            Err("overlayfs is not available: install the kernel's full module package, then run 'modprobe overlay'"
                 .into())
         }
     }
@@ -106,7 +106,7 @@ fn cgroups() -> Found {
     match ["cpu", "memory", "pids"].into_iter().find(|name| !has(name)) {
         None => Ok(format!("version {}, with cpu, memory and pids", if unified.is_empty() { 1 } else { 2 })),
         Some(name) => Err(format!(
-            "/sys/fs/cgroup has no controller {name}: boot with 'cgroup_enable={name}', and without 'cgroup_disable'"
+            "/sys/fs/cgroup has no {name} controller: boot with 'cgroup_enable={name}' and without 'cgroup_disable'"
         )),
     }
 }
@@ -114,7 +114,7 @@ fn cgroups() -> Found {
 fn disk(data: &Path) -> Found {
     let mend = |what: String| {
         format!(
-            "{} {what}: mount a local SSD with ext4 or XFS there, or name one with 'skein agent --data'",
+            "{} {what}: mount a local SSD with ext4 or XFS there, or choose another directory with 'skein agent --data'",
             data.display()
         )
     };
@@ -123,9 +123,9 @@ fn disk(data: &Path) -> Found {
     }) {
         return Err(mend("is in memory, on an overlay or on NFS".into()));
     }
-    match sync_time(data).map_err(|error| mend(format!("cannot be written ({error})")))? {
-        time if time > SLOW_SYNC => Err(mend(format!("takes {time:.0?} for a sync"))),
-        time => Ok(format!("a sync takes {time:.1?}")),
+    match sync_time(data).map_err(|error| mend(format!("is not writable ({error})")))? {
+        time if time > SLOW_SYNC => Err(mend(format!("takes {time:.0?} to sync a write"))),
+        time => Ok(format!("syncing a write takes {time:.1?}")),
     }
 }
 
@@ -145,7 +145,7 @@ fn sync_time(directory: &Path) -> io::Result<Duration> {
 
 fn room(data: &Path) -> Found {
     let free = statfs(data).map_or(0.0, |disk| disk.blocks_available() as f64 * disk.block_size() as f64);
-    let free = format!("{:.1} GB are free", free / 1e9);
+    let free = format!("{:.1} GB free", free / 1e9);
     disks::short(data, false).map(|why| format!("{free}; {why}")).map_or(Ok(free), Err)
 }
 

@@ -1,6 +1,7 @@
-//! The way to another machine: its three ports, the size of packets, its clock.
+//! Checks of the connection to another node: its three ports, the MTU and the clock offset.
 //!
-//! Every probe is a new connection, which a firewall judges afresh, and needs no membership.
+//! Every probe opens a new connection, so that firewall rules apply to it, and works before the node has
+//! joined.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -40,9 +41,12 @@ impl Peer {
         let connect =
             |to: IpAddr| tried(move || async move { TcpStream::connect((to, *api_port)).await.ok() });
         let (mtu, api) = tokio::join!(tried(|| answers(*mesh, SMALLEST)), connect(mesh.ip()));
-        let closed = |port, of| format!("port {port}/{of} of {name} is closed; there: {}", opening(port, of));
+        let closed = |port, of| {
+            format!("port {port}/{of} of {name} is closed; on that node, run {}", opening(port, of))
+        };
         match (mtu, &api) {
-            (None, None) => faults.push(("ports", format!("{name} answers neither at {api_port}/tcp nor at {0}/udp. If it is on and its agent runs as a member, open both there, as by 'ufw allow {api_port}/tcp; ufw allow {0}/udp'", mesh.port()))),
+            (None, None) => faults.push(("ports", format!("{name} does not respond on {api_port}/tcp or {0}/udp. If it is up and has joined a cluster, \
+             open both ports there, for example with 'ufw allow {api_port}/tcp; ufw allow {0}/udp'", mesh.port()))),
             (None, _) if mesh.port() == *api_port => faults.push(("ports", crate::mesh::join::advice(*mesh))),
             (None, _) => faults.push(("ports", closed(mesh.port(), "udp"))),
             (_, None) => faults.push(("ports", closed(*api_port, "tcp"))),
@@ -50,7 +54,7 @@ impl Peer {
         }
         let ports = [80, 443].into_iter().filter(|_| self.has_ingress && api.is_some());
         let notes = futures_util::future::join_all(ports.map(async |port| {
-            let text = format!("seen from here, {}", closed(port, "tcp"));
+            let text = format!("as seen from this node, {}", closed(port, "tcp"));
             let note = Finding { is_note: true, ..Finding::of("ingress", Ok(text)) };
             tried(|| gets_through((mesh.ip(), port).into())).await.is_none().then_some(note)
         }))
@@ -61,11 +65,11 @@ impl Peer {
             faults.extend(theirs.is_none().then(|| {
                 (
                     "clock",
-                    format!("{name} does not tell its time: 'ss -ltnp' there shows who has port {api_port}"),
+                    format!("cannot read the clock of {name}: run 'ss -ltnp' there to see which program uses port {api_port}"),
                 )
             }));
             faults.extend(theirs.and_then(|theirs| skew(before, theirs, clock::wall())).map(|seconds| {
-                ("clock", format!("the clock of {name} differs by {seconds:+} s; on both machines: 'timedatectl set-ntp true || apt install systemd-timesyncd'"))
+                ("clock", format!("the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"))
             }));
             if let Some(overlay) = self.overlay
                 && connect(overlay.into()).await.is_none()
@@ -73,7 +77,7 @@ impl Peer {
                 faults.push((
                     "ports",
                     format!(
-                        "port {VXLAN_PORT}/udp is closed to or from {name}; on both machines: {}",
+                        "port {VXLAN_PORT}/udp is closed to or from {name}; on both nodes, run {}",
                         opening(VXLAN_PORT, "udp")
                     ),
                 ));
@@ -83,7 +87,7 @@ impl Peer {
             && tried(|| answers(*mesh, mtu)).await.is_none()
         {
             let fits = largest(*mesh, mtu).await;
-            faults.push(("MTU", format!("packets to {name} are lost above {fits} bytes, and this machine sends {mtu}; on all machines: 'ip link set INTERFACE mtu {fits}'")));
+            faults.push(("MTU", format!("packets to {name} larger than {fits} bytes are dropped, but the local MTU is {mtu}; on all nodes, run 'ip link set INTERFACE mtu {fits}'")));
         }
         let well = faults
             .is_empty()

@@ -1,6 +1,6 @@
-//! The agent's clocks, randomness and tasks: the only place of this crate where they come from.
+//! The crate's only source of time, randomness and spawned tasks.
 //!
-//! Decides which clock is meant by "now". It must not be called from a synchronous core; drivers hand the time in.
+//! Synchronous cores must not call this module: their drivers pass the time in.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub fn random_u64() -> u64 {
 pub fn fill_random(bytes: &mut [u8]) {
     use ring::rand::SecureRandom;
     // getrandom(2) cannot fail once the kernel's pool is seeded; before that it waits.
-    ring::rand::SystemRandom::new().fill(bytes).expect("the kernel gives random bytes");
+    ring::rand::SystemRandom::new().fill(bytes).expect("the kernel provides random bytes");
 }
 
 /// A random UUID (RFC 9562, version 4).

@@ -1,6 +1,4 @@
-//! Everything that a running member has, in one place for the drivers to share.
-//!
-//! Decides nothing. It must not grow logic: what decides lives in the cores.
+//! The handles that all drivers of a running node share. Contains no logic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;

@@ -1,6 +1,7 @@
-//! Runs [`Control`] while this machine leads: feeds it changes, proposes what it plans, tells people.
+//! Runs [`Control`] while this node is the leader: feeds it changes, proposes its transactions and records
+//! its events.
 //!
-//! Decides nothing. It must not propose without the epoch under which the plan was made.
+//! Every proposal carries the leader epoch in which it was planned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub async fn run(cluster: Arc<MemberContext>) {
 async fn lead(cluster: &Arc<MemberContext>, epoch: Epoch, events: &mpsc::Sender<EventRecord>) {
     // What an earlier round may still have under way compares the revisions that this one starts from: one of both is refused.
     let Some(view) = cluster.store.linearizable().await else { return };
-    info!(epoch = epoch.0, objects = view.len(), "controllers start");
+    info!(epoch = epoch.0, objects = view.len(), "starting the controllers");
     let (sender, news) = mpsc::unbounded_channel();
     let control = Control::new(&view, clock::random_u64(), &cluster.identity.ca_certificate);
     let views = cluster.store.objects();
@@ -120,7 +121,7 @@ impl Lead<'_> {
 
     /// The history does not reach back to what was seen.
     fn begin_anew(&mut self, view: &View) {
-        warn!(seen = self.seen.0, "controllers read everything anew: the history was compacted");
+        warn!(seen = self.seen.0, "the history was compacted: controllers are reloading all objects");
         self.control = Control::new(view, clock::random_u64(), &self.cluster.identity.ca_certificate);
         // Answers to the old plans mean nothing to the new one. They compare revisions, so that they do no harm.
         (self.sender, self.news) = mpsc::unbounded_channel();
@@ -133,19 +134,19 @@ impl Lead<'_> {
             let news = match store.transact(transaction, Some(epoch)).await {
                 Ok(revision) => News::Answered(id, Answer::Applied(revision), events),
                 Err(TransactError::CompareFailed { key, .. }) => {
-                    debug!(id, key = %String::from_utf8_lossy(&key.0), "somebody else was faster");
+                    debug!(id, key = %String::from_utf8_lossy(&key.0), "controller write conflicted with another write");
                     News::Answered(id, Answer::Refused, Vec::new())
                 }
                 Err(TransactError::StaleEpoch(_)) => News::Deposed,
                 Err(TransactError::Refused(why)) => {
                     // One plan that cannot be written must not stop all others.
-                    warn!(id, %why, "a plan was refused; it is made again in a second");
+                    warn!(id, %why, "a controller write was rejected; retrying in one second");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     News::Answered(id, Answer::Refused, Vec::new())
                 }
                 Err(TransactError::Unknown) => News::Unknown,
                 Err(error) => {
-                    warn!(id, %error, "a plan could not be written");
+                    warn!(id, %error, "a controller write failed");
                     News::Unknown
                 }
             };

@@ -1,7 +1,7 @@
-//! The types that are decoded from other machines' and people's bytes, each with its door for the fuzzer.
+//! Fuzzing entry points for every type that is decoded from peer or user input.
 //!
-//! Decides which types the wire's decoder takes (`wire::Fuzzed`: what has no row here cannot be decoded), and what a decoder owes: no
-//! panic, and what it takes it gives back.
+//! The wire decoder accepts only types that are listed here (`wire::Fuzzed`). A decoder must not panic, and
+//! whatever it accepts must survive a round trip.
 
 use raft_store::consistency::Marks;
 use raft_store::{

@@ -1,6 +1,8 @@
-//! What every machine runs: membership, mesh, API server, controllers, scheduler, pod worker; joins the other crates.
+//! The agent that runs on every node: membership, mesh, API server, controllers, scheduler and pod worker. It
+//! ties the other crates together.
 //!
-//! Decides in synchronous cores ([`members::membership`], [`members::liveness`], [`node::worker::plan`]); drivers around them do the IO.
+//! Decisions are made in synchronous cores ([`members::membership`], [`members::liveness`],
+//! [`node::worker::plan`]), and the drivers around them do the I/O.
 
 pub mod clock;
 mod context;

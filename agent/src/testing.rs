@@ -1,4 +1,4 @@
-//! What this crate's unit tests share: objects in a store of one, in memory. It must not be in anything that runs.
+//! Shared helpers for unit tests: API objects on a single in-memory replica. Not for production code.
 
 use api::kinds::Kind;
 use api::{Object, defaults, keys};

@@ -164,25 +164,28 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
     let world = World::bare(2, "errors");
     let refused = |host: usize, words: &[&str]| world.fails(host, words);
     assert!(refused(0, &["skein", "get", "pods"]).contains("run 'skein init' or 'skein join"));
-    assert!(refused(0, &["skein", "join", "10.77.0.12", "--token", "rubbish"]).contains("not a join token"));
+    assert!(
+        refused(0, &["skein", "join", "10.77.0.12", "--token", "rubbish"]).contains("invalid join token")
+    );
     world.run(0, &["skein", "init"]);
     let join = world.join_words(0);
     let other_cluster = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(32));
     assert!(
-        refused(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster]).contains("was not accepted")
+        refused(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster])
+            .contains("cannot verify the node at")
     );
     let secret_wrong = format!("{}x", &join[4][..join[4].len() - 1]);
     assert!(
         refused(1, &["skein", "join", "10.77.0.11", "--token", &secret_wrong])
-            .contains("the token is not known here")
+            .contains("the join token is unknown")
     );
     assert!(
         refused(1, &["skein", "join", "10.77.0.99", "--token", &join[4]])
-            .contains("no answer from 10.77.0.99:7443")
+            .contains("no response from 10.77.0.99:7443")
     );
     assert!(
         refused(1, &["skein", "join", "10.77.0.11", "--token", &join[4], "--name", "host1"])
-            .contains("is taken by another member")
+            .contains("is taken by another node")
     );
     let status = world.status(0).unwrap();
     assert_eq!(status["members"].as_array().unwrap().len(), 1, "nobody has joined: {status}");
@@ -190,7 +193,7 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
     world.until("two members", || {
         world.status(1).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 2)
     });
-    assert!(refused(0, &["skein", "init"]).contains("is a member of a cluster already"));
+    assert!(refused(0, &["skein", "init"]).contains("is already a member of a cluster"));
 }
 
 #[test]

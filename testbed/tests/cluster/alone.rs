@@ -51,8 +51,8 @@ fn a_survivor_shows_what_was_confirmed_after_a_restart_with_a_tail_that_nobody_c
         world.run(left, &["curl", "-s", "-D", "-", socket[0], socket[1], &url])
     };
     let local = ask("?resourceVersion=0");
-    assert!(local.contains("200 OK") && local.contains("no majority has confirmed"), "it says so: {local}");
+    assert!(local.contains("200 OK") && local.contains("no quorum has confirmed"), "it says so: {local}");
     assert!(ask("").contains(" 503 "), "who asks for the newest is not served");
     others().for_each(|index| signal(index, "-CONT"));
-    world.until("with the others it is sure again", || !ask("?resourceVersion=0").contains("no majority"));
+    world.until("with the others it is sure again", || !ask("?resourceVersion=0").contains("no quorum"));
 }

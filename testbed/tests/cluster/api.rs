@@ -274,7 +274,7 @@ pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
     world.apply(0, &map("a"));
     let put = world.api(1).ask("PUT", &format!("{maps}/a"), "application/json", &before.to_string());
     let refused = put.unwrap_err().to_string();
-    assert!(refused.contains("409") && refused.contains("made anew"), "{refused}");
+    assert!(refused.contains("409") && refused.contains("deleted and recreated"), "{refused}");
 }
 
 #[test]

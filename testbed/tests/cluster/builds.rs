@@ -154,7 +154,7 @@ pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(worl
         "mkdir -p /srv/failing && cd /srv/failing && ln -s /srv out && touch hidden && echo hidden > .dockerignore",
     );
     for (step, words) in [
-        ("RUN echo $((6 * 7)); exit 3", "42\nerror: Dockerfile:2: the command ended with exit code 3"),
+        ("RUN echo $((6 * 7)); exit 3", "42\nerror: Dockerfile:2: the command exited with code 3"),
         ("RUN busybox mount -t tmpfs x /tmp", "ermission denied"),
         ("RUN --network=none nc 10.43.0.1 443", "unreachable"),
         ("RUN --mount=type=secret,id=key,required true", "--secret id=key"),

@@ -118,7 +118,7 @@ pub fn docker_s_run_ends_with_the_reason_where_nothing_can_run(world: &World) {
     let user = User::new(world, "refused");
     user.fails("skein run --node typo small:1", 125, "skein node ls");
     user.fails("skein run -d --restart always small:1 nope", 127, "nope");
-    user.fails("skein run -d -p 5000:80 small:1", 125, "in use by a program");
+    user.fails("skein run -d -p 5000:80 small:1", 125, "in use by another program on the node");
     assert_eq!(user.says("skein ps -aq"), "");
     user.says("skein run -d --name first -p 80 small:1 httpd -f -h /www");
     let port = user

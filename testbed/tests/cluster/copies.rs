@@ -64,7 +64,7 @@ fn an_image_goes_by_its_name_and_its_pods_say_so(world: &World) {
     world.apply(0, &orphan);
     world.until("its pod says that the image is not there", || {
         let text = world.run(0, &["skein", "describe", "pod", "orphan"]);
-        text.contains("image gone:1 is not in this cluster: load it with 'skein image load FILE'")
+        text.contains("image gone:1 is not in this cluster: to run it without a registry, load it with 'skein image load FILE'")
     });
     world.run(0, &["skein", "delete", "pod", "orphan"]);
 }
@@ -76,7 +76,8 @@ fn a_load_that_no_other_machine_can_copy_is_not_acknowledged(world: &World) {
         world.run(index, &["mount", "-t", "tmpfs", "-o", "ro", "none", staging]);
     }
     let said = world.fails(0, &["skein", "image", "load", "/srv/second.tar"]);
-    let words = "docker.io/library/second:1 is on this machine only: no other live machine took a copy, so it is not acknowledged";
+    let words =
+        "docker.io/library/second:1 is on this node only: the image could not be copied to a second node";
     assert!(said.contains(words) && said.contains("load it again"), "{said}");
     assert_eq!(record(world, 0, "second"), None, "nothing is recorded");
     for index in [1, 2] {

@@ -147,7 +147,7 @@ fn a_suspected_machine_that_any_voter_reaches_is_not_dead() {
     let pid = world.host(silent).agent_pid().unwrap().unwrap().to_string();
     let vetoes = || {
         let log = world.bed.logs(&led).unwrap();
-        log.lines().filter(|line| line.contains("suspected, and reached by a voter: not dead")).count()
+        log.lines().filter(|line| line.contains("a voter reached the suspected node: it is not dead")).count()
     };
     // Silent until it is suspected; from then on only the leader cannot reach it. On a machine that is too busy the inquiry may
     // be over before it speaks again: then it was dead by the rule, and this begins anew.

@@ -144,7 +144,9 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
     world.apply(0, &app("web", 4));
     world.until("all pods of a deployment run elsewhere", || world.running(0, "web") == ["host1"; 4]);
     world.until("the one that waits is told why", || {
-        world.run(0, &["skein", "describe", "pod", "bound"]).contains("host2 has too little room to start it")
+        world
+            .run(0, &["skein", "describe", "pod", "bound"])
+            .contains("host2 has too little disk space to start the pod")
     });
     assert_ne!(world.phase(0, "bound"), "Running");
 
@@ -262,7 +264,7 @@ fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
     world.until_told_nothing(0);
     let refused = world.fails(0, &["skein", "init"]);
     assert!(
-        refused.contains("first objects could not be written") && refused.contains("disk is full"),
+        refused.contains("cannot create the cluster's initial objects") && refused.contains("disk is full"),
         "{refused}"
     );
     world.run(0, &["mount", "-o", "remount,size=64m", STORE]);
@@ -290,7 +292,9 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     fill(&world, other);
     world.run(other, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
     let really: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
-    world.until("it is refused for want of room", || world.fails(other, &really).contains("make room there"));
+    world.until("it is refused for want of room", || {
+        world.fails(other, &really).contains("free up space there")
+    });
     assert!(!world.run(other, &["ls", STORE]).contains("new-epoch"));
 
     // As if the room had gone after that.
@@ -403,7 +407,7 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
         world.host(index).start_agent().unwrap();
     }
     // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
-    let told = format!("two machines run as member {name}: ");
+    let told = format!("two machines are running as node {name}: ");
     let refused = |index: usize| {
         let text = log(&world, index);
         text.contains(&told) || text.contains("its log ends at")

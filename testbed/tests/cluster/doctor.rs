@@ -14,7 +14,7 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
             world,
             1,
             &format!(
-                "skein doctor {words} > /srv/said; grep -q kernel /srv/said && sed '/FAULT/!d; /for a sync/d' /srv/said"
+                "skein doctor {words} > /srv/said; grep -q kernel /srv/said && sed '/FAULT/!d; /to sync a write/d' /srv/said"
             ),
         )
     };
@@ -32,9 +32,9 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
         |host, said: &str| sh(world, host, said.split('\'').find(|part| part.starts_with("nft ")).unwrap());
     sh(world, 0, "skein init");
     assert_eq!(faults("https://10.77.0.11:6443"), "");
-    assert!(faults("localhost:7000").contains("127.0.0.1 answers neither at 6443/tcp nor at 7000/udp"));
+    assert!(faults("localhost:7000").contains("127.0.0.1 does not respond on 6443/tcp or 7000/udp"));
     let other = world.host(1).spawn(["busybox", "httpd", "-f", "-p", "6443"]).unwrap();
-    world.until("a taken port is named", || faults("").contains("6443/tcp is taken"));
+    world.until("a taken port is named", || faults("").contains("6443/tcp is in use"));
     drop(other);
     firewall(0, "udp dport 7443 drop");
     let said = faults("10.77.0.11");

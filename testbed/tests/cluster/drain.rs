@@ -340,7 +340,10 @@ fn a_restore_reports_lost_images_and_saved_archives_bring_them_back() {
 
     world.host(1).kill(Kind::Silent).unwrap();
     wait_for_state(world, 1, "dead");
-    assert_says(&reset(world, 0), &["may have the last copy", SMALL, "could not check", "could not be told"]);
+    assert_says(
+        &reset(world, 0),
+        &["may have the last copy", SMALL, "could not check", "could not be notified"],
+    );
     world.host(0).start_agent().unwrap();
     world.until_told_nothing(0);
     let output = succeeds(world, 0, "cluster restore /srv/backup");

@@ -139,10 +139,14 @@ fn a_login_at_a_mirror_is_one_for_what_it_mirrors(world: &World, mirror: &str) {
 
 fn names_that_are_nearly_right_are_told(world: &World) {
     skein(world, 0, "skein load --name localhost/built:1 /srv/verbs.tar");
-    refuses(world, "skein tag built:1 other:1", "write that, or 'skein tag localhost/built:1 built:1'");
-    refuses(world, "skein pull built:1", "but localhost/built:1, as podman names");
+    refuses(
+        world,
+        "skein tag built:1 other:1",
+        "use that name, or run 'skein tag localhost/built:1 built:1'",
+    );
+    refuses(world, "skein pull built:1", "but there is localhost/built:1 (podman adds");
     skein(world, 0, "skein rmi localhost/built:1");
-    let words = "registry is registry.skein:5000, not registry.skein: write its port";
+    let words = "registry is registry.skein:5000, not registry.skein: include the port";
     refuses(world, "skein pull registry.skein/jane/app", words);
     refuses(world, "echo secret | skein login registry.skein -u jane --password-stdin", words);
 }

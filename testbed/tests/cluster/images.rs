@@ -170,7 +170,7 @@ pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_st
     for words in [
         "ImagePullBackOff",
         "Back-off pulling image \"late:1\"",
-        "image late:1 is not in this cluster: load it with",
+        "image late:1 is not in this cluster: to run it without a registry, load it with",
     ] {
         assert!(text.contains(words), "{words}: {text}");
     }
@@ -281,7 +281,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     says("of-never", "ErrImageNeverPull");
     run("of-nobody", &format!("{closed}/team/app:1"), "IfNotPresent", "none");
     says("of-nobody", "add a pull secret to its imagePullSecrets");
-    says("of-nobody", "The pull secret none is of no use: there is none of this name");
+    says("of-nobody", "Cannot use the image pull secret none: it does not exist");
     run("of-no-tag", &format!("{open}/team/app:2"), "IfNotPresent", "none");
     says("of-no-tag", "has no team/app:2");
 
@@ -326,11 +326,11 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     push("spoilt\n", "team/app:4");
     spoil_newest_layer(world);
     run("of-a-liar", &format!("{open}/team/app:4"), "IfNotPresent", "none");
-    says("of-a-liar", &format!("what registry {open} gave is not kept: blob sha256:"));
+    says("of-a-liar", &format!("cannot store the image from registry {open}: blob sha256:"));
     drop(open_one);
     run("of-silence", &app, "Always", "none");
     prints("of-silence", "moved\n");
-    says("of-silence", "is used as the cluster has it, newer or not: registry");
+    says("of-silence", "which may be outdated: registry");
     for pod in [
         "never", "nobody", "no-tag", "nowhere", "all", "old", "new", "a-user", "account", "a-liar", "silence",
     ] {

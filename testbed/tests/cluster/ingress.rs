@@ -81,7 +81,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     let other = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
     world.until("another program has the port", || sh(world, 2, "ss -ltn").contains(":80 "));
     world.apply(0, &ingress("web", json!({}), tls()));
-    for text in ["Port 80 of host3", "no Service web", "no Secret web-tls"] {
+    for text in ["Port 80 on host3", "Service web not found", "Secret web-tls not found"] {
         until_told(world, text);
     }
     assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
@@ -178,7 +178,7 @@ fn certificates_are_ordered_and_renewed() {
     });
     let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
     world.apply(0, &ingress("web", annotations.clone(), tls()));
-    until_told(world, "there is no ClusterIssuer test");
+    until_told(world, "ClusterIssuer test not found");
     let acme = json!({
         "server": "https://10.77.0.11:14000/dir", "email": "admin@web.test", "caBundle": sh(world, 0, "base64 -w0 /srv/pebble.crt"),
         "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {"ingress": {"class": "nginx"}}}],

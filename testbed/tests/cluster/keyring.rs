@@ -256,7 +256,7 @@ fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
     let kubeconfig = world.run(3, &["skein", "kubeconfig"]);
     std::fs::write(world.host(3).srv_path().join("k"), kubeconfig).unwrap();
     let words = ["kubectl", "--kubeconfig", "/srv/k", "get", "--raw", "/skein/v1/kubeconfig"];
-    assert!(world.fails(3, &words).contains("root on a member only"));
+    assert!(world.fails(3, &words).contains("only for root on the agent's socket"));
 }
 
 /// When the certificate on a host's disk ends, in Unix seconds.
@@ -380,7 +380,7 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
     let words = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
     let wrong = format!("skein-recovery1.{}", "ab".repeat(32));
     let refused = world.host(1).command(words).stdin(wrong).run().unwrap();
-    assert!(refused.stderr.contains("does not open with this key"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("this key does not open the keyring"), "{}", refused.stderr);
     world.host(1).command(words).stdin(key.clone()).ok().unwrap();
     let (_, ring, cluster) = backup(&world, 1);
     let (own, id) = own_key(&world, 1);

@@ -31,7 +31,7 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
     let name = world.host(gone).name().to_string();
     let voters = || world.status(0).map(|status| status["voters"].as_array().map_or(0, Vec::len));
     assert!(world.fails(0, &["skein", "node", "rm", &name]).contains("is alive"));
-    assert!(world.fails(0, &["skein", "node", "rm", "nobody"]).contains("there is no member"));
+    assert!(world.fails(0, &["skein", "node", "rm", "nobody"]).contains("not found: list the nodes"));
     world.host(gone).kill(Kind::Silent).unwrap();
     world.until("it is dead", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
@@ -45,7 +45,7 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
     for index in others {
         let other = world.host(index).name();
         let refused = world.fails(0, &["skein", "node", "rm", other, "--force"]);
-        assert!(refused.contains("nothing could be written any more"), "{refused}");
+        assert!(refused.contains("the cluster would lose its quorum"), "{refused}");
     }
     assert!(world.run(0, &["skein", "node", "rm", &name]).contains("is no longer a member"));
     world.until("two members have one voter", || voters() == Some(1));
@@ -58,8 +58,8 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
     world.host(gone).start_agent().unwrap();
     world.until("it says that it was removed, and what to do", || {
         let said = log()[earlier..].to_string();
-        said.contains("the other members refuse this machine's key")
-            && said.contains("'skein node reset' makes it a stranger that can join again")
+        said.contains("other nodes reject this node's key")
+            && said.contains("run 'skein node reset' and join again")
     });
     assert!(world.status(gone).is_some_and(|status| status["leader"].is_null()), "nobody lets it take part");
     for said in [
@@ -67,7 +67,8 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
         world.fails(gone, &["skein", "cluster", "recover"]),
     ] {
         assert!(
-            said.contains("it was removed from the cluster while it was away") && said.contains("node reset"),
+            said.contains("this node was removed from the cluster while it was unreachable")
+                && said.contains("node reset"),
             "{said}"
         );
     }
@@ -99,13 +100,13 @@ fn a_voter_whose_disk_is_lost_joins_again_under_its_name_once_the_old_one_is_rem
     let words = world.join_words(0);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let refused = world.fails(lost, &words);
-    assert!(refused.contains(&format!("the name \"{name}\" is taken by another member")), "{refused}");
-    assert!(refused.contains("remove that member first"), "{refused}");
+    assert!(refused.contains(&format!("the name \"{name}\" is taken by another node")), "{refused}");
+    assert!(refused.contains("remove it ('skein node rm"), "{refused}");
     assert!(names(&world).contains(&name), "whoever asks under a name does not take its place");
     world.run(0, &["skein", "node", "rm", &name, "--force"]);
     let refused = world.fails(lost, &words);
     assert!(
-        refused.contains("ended when a member was removed"),
+        refused.contains("was invalidated when a node was removed"),
         "who was on it may know the token: {refused}"
     );
     let words = world.join_words(0);
@@ -153,7 +154,7 @@ fn a_join_that_broke_off_half_way_is_repeated_as_the_same_machine_or_removed() {
     let first = id(&world).expect("it is on the list");
     world.run(1, &["rm", "/var/lib/skein/member"]);
     let other_name: Vec<&str> = words.iter().copied().chain(["--name", "other"]).collect();
-    assert!(world.fails(1, &other_name).contains("under the name \"host2\""));
+    assert!(world.fails(1, &other_name).contains("already registered this machine as \"host2\""));
     world.run(1, &words);
     assert_eq!(id(&world), Some(first), "the same machine, not another one of its name");
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
@@ -195,7 +196,7 @@ fn machines_with_a_binary_too_old_or_too_new_for_the_cluster_are_not_let_in_and_
     let text = refused(1, newest - 1);
     assert!(text.contains("too old: upgrade skein on this machine"), "{text}");
     let text = refused(newest + 1, newest + 1);
-    assert!(text.contains("too new: upgrade skein on all members first"), "{text}");
+    assert!(text.contains("too new: upgrade skein on all nodes first"), "{text}");
     assert_eq!(names(&world), ["host1"]);
     let status = world.run(0, &["skein", "cluster", "status"]);
     assert!(
@@ -245,6 +246,6 @@ fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
     let output = typed.wait(std::time::Duration::from_secs(20)).unwrap();
     assert!(output.success() && output.stdout.contains("host1"), "{output:?}");
     let second = world.fails(0, &["skein", "agent"]);
-    assert!(second.contains("another agent runs on this machine"), "{second}");
+    assert!(second.contains("another agent is running on this machine"), "{second}");
     assert!(world.run(0, &["skein", "get", "nodes"]).contains("host1"), "it took nothing from the first");
 }

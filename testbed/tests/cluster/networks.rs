@@ -57,7 +57,9 @@ fn containers_know_those_of_their_network_and_no_others() {
         );
     }
     run(2, "stray", "-l app=db -h other");
-    world.until("the stray is named", || sh(world, 0, "skein events").contains("its pods in default get no"));
+    world.until("the stray is named", || {
+        sh(world, 0, "skein events").contains("its pods in default receive no")
+    });
     assert_eq!(fetch(world, "front", "data"), Some(format!("db {front}\n")), "the service stays");
     pods_are_in_the_network_of_their_namespace(world);
     lookups_go_on_without_the_agent(world);
@@ -74,10 +76,10 @@ fn containers_know_those_of_their_network_and_no_others() {
 fn ranges_do_not_overlap(world: &World) {
     for (flags, why) in [
         ("--subnet 10.44.7.0/24", "overlaps network shop (10.44.0.0/16)"),
-        ("--subnet 10.43.0.0/20", "addresses of services"),
+        ("--subnet 10.43.0.0/20", "the Service range"),
         ("--subnet 10.77.0.0/16", "machine host1"),
-        ("--subnet 10.77.0.128/25", "10.77.0.0/24 on this machine's eth0"),
-        ("--subnet 10.50.0.0/28", "room for 2 of 3 machines"),
+        ("--subnet 10.77.0.128/25", "10.77.0.0/24 on this node's interface eth0"),
+        ("--subnet 10.50.0.0/28", "addresses for only 2 of 3 nodes"),
         ("--subnet 10.50.0.1/16", "host bits set: use 10.50.0.0/16"),
         ("--vni 4200", "network default"),
     ] {

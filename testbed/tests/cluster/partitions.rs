@@ -139,7 +139,7 @@ fn a_pod_whose_host_port_is_taken_is_rejected_and_a_waiting_pod_is_logged_once()
     });
     world.api(0).delete("/api/v1/namespaces/default/pods/first").unwrap();
     world.until("its pod runs once the port is free", || world.phase(0, "set-0") == "Running");
-    let logged = || world.bed.logs("host1").unwrap().matches("waits for finalizers").count();
+    let logged = || world.bed.logs("host1").unwrap().matches("waiting for finalizers").count();
     world.until("the wait is logged", || logged() > 0);
     // Each of these writes makes the pod's task try again.
     for number in 0..5 {

@@ -31,8 +31,8 @@ pub fn take(world: &World, host: usize, port: u16) -> Taker {
 fn named(text: &str, port: u16) -> bool {
     let (protocol, look) = if port == 6443 { ("TCP", "ss -ltnp") } else { ("UDP", "ss -lunp") };
     text.contains(&format!("cannot listen on 0.0.0.0:{port} ({protocol}): Address already in use"))
-        && text.contains("is another agent running, or the port taken?")
-        && text.contains(&format!("'{look}' shows who has it"))
+        && text.contains("another agent or program may be using the port")
+        && text.contains(&format!("find it with '{look}'"))
 }
 
 /// Who is a member, as the first machine says: name, id and state.
@@ -210,11 +210,7 @@ fn a_pod_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_the_a
 
 pub fn a_host_port_that_cannot_be_had_is_named_and_nothing_is_opened(world: &World) {
     for (name, port, words) in [
-        (
-            "own",
-            json!({"containerPort": 8080, "hostPort": 6443}),
-            "hostPort 6443 is a port that skein itself needs",
-        ),
+        ("own", json!({"containerPort": 8080, "hostPort": 6443}), "hostPort 6443 is reserved for skein"),
         (
             "sctp",
             json!({"containerPort": 8080, "hostPort": 8082, "protocol": "SCTP"}),

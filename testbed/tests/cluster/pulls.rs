@@ -79,7 +79,7 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
             hosts.iter().all(|host| said(host).contains(words))
         });
     };
-    run("huge", &[0], "no room: the image has");
+    run("huge", &[0], "not enough disk space: the image is");
     (0..3).for_each(|host| run("busy", &[host], "retry after 600 s"));
     run("1", &[0, 1, 2], "Succeeded");
     let layer = registry.times(registry.manifest()["layers"][0]["digest"].as_str().unwrap());

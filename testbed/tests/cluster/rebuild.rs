@@ -74,7 +74,7 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
-            && log(&world, rotten).contains("taken back under a new identity")
+            && log(&world, rotten).contains("rejoined the cluster under a new identity")
     });
     world.until("three vote, this one among them, and the keyring is sealed to them", || {
         world.status(witness).is_some_and(|status| {
@@ -136,7 +136,7 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
     host.start_agent().unwrap();
     world.host(others[0]).start_agent().unwrap();
     world.until("it says what is wrong", || {
-        log(&world, older).contains("the store is an older copy of itself")
+        log(&world, older).contains("the store was rolled back to an older copy")
     });
     let alone = world.fails(others[0], &["skein", "get", "nodes"]);
     assert!(alone.contains("no leader"), "it has voted: {alone}");
@@ -196,7 +196,7 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
     world.host(0).start_agent_with(&[], false).unwrap();
     world.until("it has ended", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
-    assert!(text.contains("no other member is known"), "{text}");
+    assert!(text.contains("no other node is known"), "{text}");
     let told = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein cluster restore` \
                 with the newest backup; a reset keeps the backups in /var/lib/skein/backups";
     assert!(text.contains(told), "{text}");
@@ -230,7 +230,7 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     world.host(rotten).start_agent_with(&[], false).unwrap();
     world.until("it has ended", || world.host(rotten).agent_pid().unwrap().is_none());
     let text = log(&world, rotten);
-    assert!(text.contains("no leader answered"), "{text}");
+    assert!(text.contains("no leader responded"), "{text}");
     assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
     world.until("its loss is seen", || {
         world.fails(other, &["skein", "cluster", "recover"]).contains(&format!("--lost {name}"))

@@ -198,7 +198,7 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     world.until("the other says why it stays behind", || {
         let text = disk::log(&world, other);
-        text.contains("cannot join the new cluster epoch yet") && text.contains("make room there")
+        text.contains("cannot join the new cluster epoch yet") && text.contains("free up space there")
     });
     assert_eq!(world.status(other).unwrap()["epoch"], 0, "and runs on");
     disk::free(&world, other);
@@ -280,7 +280,7 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
     assert!(
         world
             .fails(0, &["skein", "cluster", "restore", "/srv/state"])
-            .contains("member of a cluster already")
+            .contains("already a member of a cluster")
     );
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
     let text = world.run(1, &["skein", "cluster", "restore", "/srv/state"]);
@@ -315,15 +315,15 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
         let shown = world.host(2).run(recover[..5].iter().copied()).unwrap();
         shown.success() && shown.stdout.contains("host2") && shown.stdout.contains("host3")
     });
-    assert!(world.run(2, &recover).contains("host2 begins the new cluster epoch now"));
+    assert!(world.run(2, &recover).contains("host2 is starting the new cluster epoch"));
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     let refused = world.fails(2, &recover);
-    assert!(refused.contains("host2 was told to begin") && refused.contains("--lost host2"), "{refused}");
+    assert!(refused.contains("host2 was asked to start") && refused.contains("--lost host2"), "{refused}");
     // Also a restart forgets nothing.
     world.host(2).stop_agent(Signal::SIGKILL).unwrap();
     world.host(2).start_agent().unwrap();
     world.until("it answers", || world.status(2).is_some());
-    assert!(world.fails(2, &recover).contains("host2 was told to begin"));
+    assert!(world.fails(2, &recover).contains("host2 was asked to start"));
     let declared = ["skein", "cluster", "recover", "--lost", "host1", "--lost", "host2"];
     assert!(world.run(2, &declared).contains("Nothing was done"), "unless it is lost too");
     world.host(1).start_agent().unwrap();

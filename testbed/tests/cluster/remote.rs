@@ -101,7 +101,7 @@ pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_machine(world: &Wor
         let _ = connect("-> 8081").read_to_end(&mut nobody);
         assert_eq!(nobody, b"");
         world.until("the reason is told", || {
-            forwarding.stderr().contains("nothing in the pod answers at localhost:8081: Connection refused")
+            forwarding.stderr().contains("cannot connect to localhost:8081 in the pod: Connection refused")
         });
     }
     world.run(0, &["skein", "delete", "pod", "forward"]);

@@ -101,7 +101,8 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
     world.run(0, &["skein", "delete", "pod", "writes", "also", "--force"]);
     world.run(0, &["skein", "delete", "pvc", "unwanted"]);
     world.apply(0, &using("data", "reads", "cat /data/file; sleep 999"));
-    let wanted = format!("The data of persistentvolumeclaim \"data\" lies on {name}, which does not answer");
+    let wanted =
+        format!("The data of persistentvolumeclaim \"data\" is on node {name}, which is unreachable");
     world.until("the pod says what it waits for", || {
         world.get(0, "pod", "reads")["status"]["conditions"][0]["message"]
             .as_str()

@@ -182,12 +182,12 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
     let written = load.written.into_inner().unwrap();
     assert_eq!(left.len(), 2);
     let text = world.run(left[0], &["skein", "cluster", "status"]);
-    assert!(text.contains("2 of 3 voters answer: one more loss stops writes"), "{text}");
+    assert!(text.contains("2 of 3 voters are reachable: one more failure stops writes"), "{text}");
     // The last but one: no majority, and the one that is left says why and what to do.
     world.host(left[1]).kill(Kind::Silent).unwrap();
     world.until("the last one says what to do", || {
         let text = world.host(left[0]).run(["skein", "cluster", "status"]).unwrap();
-        text.stdout.contains("1 of 3 voters answer, which is no majority")
+        text.stdout.contains("1 of 3 voters are reachable, which is not a quorum")
             && text.stdout.contains("skein cluster recover")
     });
     let late = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "late"}});
@@ -195,9 +195,7 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
     let refused = apply.run().unwrap();
     assert!(!refused.success(), "{}", refused.stdout);
     assert!(
-        refused
-            .stderr
-            .contains("no leader answered within 3 s: this machine may be cut off from the majority"),
+        refused.stderr.contains("no leader responded within 3 s: this node may be cut off from the quorum"),
         "{}",
         refused.stderr
     );

@@ -31,82 +31,82 @@ endef
 SIM = cargo test --locked --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
 SIM_PROFILE := sim
 
-help: ## this list
+help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | while IFS=$$'\t' read -r target text; do printf '  make %-12s %s\n' "$$target" "$$text"; done
 
-demo: ## three hosts on this machine run nginx and redis and survive a kill (needs root; ARGS=--once ends by itself)
+demo: ## Run nginx and Redis on a local three-node cluster, and kill a node (needs root; ARGS=--once exits when done)
 	@scripts/setup.sh
 	@scripts/build.sh --release --bins -p cli -p testbed
 	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/release/testbed demo $(ARGS)
 
-test: ## all tests (needs root; ARGS are nextest's)
+test: ## Run all tests (needs root; ARGS are passed to nextest)
 	@scripts/setup.sh test
 	@scripts/test.sh $(ARGS)
 
-lint: ## format, clippy, licences and bans, advisories, rustdoc
+lint: ## Check formatting, clippy, licenses, banned crates, advisories and rustdoc
 	@scripts/setup.sh lint
 	@scripts/lint.sh
 
-fmt: ## formats the sources
+fmt: ## Format the source code
 	@scripts/setup.sh
 	@$(ENV); cargo fmt --all
 
-bench: ## measures start, scale and failover times of what `make release` makes (needs root)
+bench: ## Measure start, scale and failover times of the release binary (needs root)
 	@scripts/setup.sh bench-net
 	$(BENCH) $(ARGS)
 
-bench-store: ## the store beside Debian's etcd, same disk, syncs and TLS (needs root; ARGS: writes reads local memory kills restart observers ours, and numbers of clients; SKEIN_OTHER=PATH: beside another build of skein instead)
+bench-store: ## Benchmark the store against Debian's etcd with the same disk, syncs and TLS (needs root; ARGS: writes reads local memory kills restart observers ours, and client counts; SKEIN_OTHER=PATH compares with another skein build instead)
 	@scripts/setup.sh bench
 	$(BENCH) store $(ARGS)
 
-sim: ## whole clusters of replicas on one thread, by seed: SEEDS=100 FROM=1000 SECONDS_EACH=60 (virtual ones)
+sim: ## Run the deterministic cluster simulator: SEEDS=100 FROM=1000 SECONDS_EACH=60 (simulated seconds)
 	@scripts/setup.sh test
 	@$(ENV); SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_SECONDS=$(SECONDS_EACH) $(SIM) as_many_seeds
 
-sim-long: ## fresh seeds for so many whole hours, or until one fails: HOURS=1
+sim-long: ## Run the simulator with new seeds until one fails or the time is up: HOURS=1
 	@scripts/setup.sh test
 	@$(ENV); SKEIN_SIM_HOURS=$(HOURS) $(SIM) for_hours
 
 sim-speed: SIM_PROFILE := sim-speed
-sim-speed: ## how many times faster than real time the simulator is
+sim-speed: ## Measure the simulator's speed relative to real time
 	@scripts/setup.sh test
 	@$(ENV); $(SIM) how_fast_it_is
 
-sim-planted: ## the simulator finds every bug that was planted for it
+sim-planted: ## Check that the simulator finds every deliberately injected bug
 	@scripts/setup.sh test
 	@$(ENV); cargo test --locked --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
 
-chaos-store: ## the store on real agents that are killed, paused and cut off, judged: SECONDS=60 HOSTS=3 VOTERS=… SEED=… (needs root)
+chaos-store: ## Check the store's consistency while real agents are killed, paused and partitioned: SECONDS=60 HOSTS=3 VOTERS=… SEED=… (needs root)
 	@scripts/setup.sh
 	@scripts/build.sh --release --bins -p cli -p testbed
 	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/release/testbed chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
 
-fuzz: ## every decoder against changed bytes, on two cores: SECONDS=60 (of all together) TARGET=… SEED=…
+fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
 	@scripts/setup.sh test
 	@$(ENV); SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) cargo test --locked --release -p testbed --test fuzz -- --ignored --nocapture as_long_as_wanted
 
-leaks: ## so many pods come and go, under an agent and without one, and nothing of them is left: PODS=200 (needs root)
+leaks: ## Create and delete pods, with and without an agent, and check for leaked resources: PODS=200 (needs root)
 	@scripts/setup.sh test
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## what only whole machines show, in three of QEMU's: the package, shutdowns, pulled plugs, memory that ends (needs root; ARGS: upgrade takeover removal example doctor memory swap unit network shutdown plug reset)
+vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade takeover removal example doctor memory swap unit network shutdown plug reset)
 	@scripts/setup.sh vm package
 	@scripts/package.sh
 	@testbed/vm/checks.sh $(ARGS)
 
-box: package ## the package, and a box for `vagrant up` with libvirt (needs root)
+box: package ## Build the package and a libvirt box for `vagrant up` (needs root)
 	@scripts/setup.sh vm
 	@testbed/vm/box.sh
 
-clients: ## what kubectl, Python's kubernetes and kr8s, and Rust's kube can do with a cluster (needs root; ARGS: commands, as in its table)
+clients: ## Test kubectl, Python's kubernetes and kr8s, and Rust's kube against a cluster (needs root; ARGS: commands from its result table)
 	@scripts/setup.sh clients
 	@scripts/build.sh --workspace --bins
 	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/debug/testbed lend .cache/clients/python/bin/python -B testbed/clients $(ARGS)
 
-release: ## one static stripped binary: target/dist/skein
+release: ## Build a static, stripped binary: target/dist/skein
 	@scripts/setup.sh
 	@scripts/release.sh
 
-package: ## a .deb, a tarball, install.sh and their checksums in target/dist (SKEIN_BIN=FILE: of that binary)
+package: ## Build a .deb, a tarball, install.sh and checksums in target/dist (SKEIN_BIN=FILE packages that binary)
 	@scripts/setup.sh package
 	@scripts/package.sh

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs skein on this machine and starts the agent: the package by apt, anything else below /usr/local.
+# Installs skein on this machine and starts the agent: a .deb with apt, anything else under /usr/local.
 #
-#   install.sh FILE.deb|FILE.tar.gz [ADDRESS]     checked against a SHA256SUMS that lies beside it
+#   install.sh FILE.deb|FILE.tar.gz [ADDRESS]     verified against SHA256SUMS, if that is in the same directory
 #   install.sh BINARY UNIT [ADDRESS]
 #
-# ADDRESS is this machine's towards the others, where it has several. May be run again: the agent is restarted with the
-# new binary, containers go on.
+# ADDRESS is the IP address at which other nodes reach this one, if it has several. Running the script again restarts
+# the agent with the new binary; containers keep running.
 set -euo pipefail
 export DEBIAN_FRONTEND=noninteractive
 
@@ -18,42 +18,42 @@ case $#:$file in
     [23]:*) unit=$2 address=${3:-} ;;
     *) echo "usage: install.sh FILE.deb|FILE.tar.gz [ADDRESS], or install.sh BINARY UNIT [ADDRESS]" >&2; exit 2 ;;
 esac
-[ -f "$file" ] || fail "there is no file $file"
-[ -z "$unit" ] || grep -qs '^\[Service\]' "$unit" || fail "$unit is no systemd unit"
+[ -f "$file" ] || fail "file not found: $file"
+[ -z "$unit" ] || grep -qs '^\[Service\]' "$unit" || fail "$unit is not a systemd unit"
 byte='(25[0-5]|(2[0-4]|1[0-9]|[1-9])?[0-9])'
-[[ -z $address || $address =~ ^($byte\.){3}$byte( |$) || $address = *:*:* ]] || fail "$address is no IP address"
+[[ -z $address || $address =~ ^($byte\.){3}$byte( |$) || $address = *:*:* ]] || fail "$address is not an IP address"
 sums=$(dirname "$file")/SHA256SUMS
 if [ -z "$unit" ] && [ -f "$sums" ]; then
-    grep -q "^$(sha256sum <"$file" | cut -d' ' -f1) " "$sums" || fail "$file is damaged, or $sums is of another build: copy both again"
+    grep -q "^$(sha256sum <"$file" | cut -d' ' -f1) " "$sums" || fail "$file is corrupt, or $sums is from another build: copy both again"
 fi
-[ "$(id -u)" = 0 ] || fail "needs root"
-[ -d /run/systemd/system ] || fail "systemd does not run here: start 'skein agent' by this machine's own means"
+[ "$(id -u)" = 0 ] || fail "must be run as root"
+[ -d /run/systemd/system ] || fail "systemd is not running: start 'skein agent' with this machine's init system"
 
 if ! command -v nft >/dev/null; then
-    command -v apt-get >/dev/null || fail "install nftables first: skein needs the program nft"
+    command -v apt-get >/dev/null || fail "install nftables first: skein requires the nft command"
     apt-get update -q >/dev/null
     apt-get install -q -y --no-install-recommends nftables >/dev/null
 fi
 
 if [[ $file = *.deb ]]; then
-    command -v apt-get >/dev/null || fail "this machine has no apt: take the tarball"
-    [ "$(dpkg-deb --field "$file" Package)" = skein ] || fail "$file is not skein's package"
+    command -v apt-get >/dev/null || fail "apt is not available: use the tarball"
+    [ "$(dpkg-deb --field "$file" Package)" = skein ] || fail "$file is not a skein package"
     write_flags
     apt-get install -q -y --reinstall "$(realpath "$file")"
     exec /usr/bin/skein version
 fi
 
-[ "$(dpkg-query -W -f='${db:Status-Status}' skein 2>/dev/null)" != installed ] || fail "skein is installed as a package here: take the .deb"
+[ "$(dpkg-query -W -f='${db:Status-Status}' skein 2>/dev/null)" != installed ] || fail "skein is installed as a package: use the .deb"
 # Beside the old file, then over it: the old one may be running.
 new=$(mktemp -d /usr/local/bin/.skein.XXXXXX)
 trap 'rm -rf "$new"' EXIT
 if [ -n "$unit" ]; then
     install -m 0755 "$file" "$new/skein"
 else
-    tar -xzf "$file" -C "$new" --strip-components=1 --wildcards '*/skein' '*/skein.service' || fail "$file is not skein's tarball"
+    tar -xzf "$file" -C "$new" --strip-components=1 --wildcards '*/skein' '*/skein.service' || fail "$file is not a skein tarball"
     unit=$new/skein.service
 fi
-"$new/skein" version || fail "$file has no skein that runs on this machine"
+"$new/skein" version || fail "$file does not contain a skein binary that runs on this machine"
 mv "$new/skein" /usr/local/bin/skein
 install -m 0644 "$unit" /etc/systemd/system/skein.service
 write_flags
@@ -65,7 +65,7 @@ systemctl daemon-reload
 systemctl enable --quiet skein
 systemctl restart skein
 # The next command may be `skein init`.
-timeout 15 sh -c 'until [ -S /run/skein/agent.sock ]; do sleep 0.1; done' || echo "install.sh: the agent does not listen yet: see 'journalctl -u skein'" >&2
+timeout 15 sh -c 'until [ -S /run/skein/agent.sock ]; do sleep 0.1; done' || echo "install.sh: the agent is not listening yet: see 'journalctl -u skein'" >&2
 if [[ $(/usr/local/bin/skein cluster status 2>&1) = *'not a member'* ]]; then
-    echo "The agent runs. Next: 'skein init' on the first machine, 'skein join' on the others"
+    echo "The agent is running. Next, run 'skein init' on the first node and 'skein join' on the others"
 fi

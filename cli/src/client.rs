@@ -1,6 +1,6 @@
-//! The agent's API over its unix socket.
+//! HTTP client for the agent's API on its Unix socket.
 //!
-//! Decides how a failure reads. It must not know commands.
+//! Turns failures into error messages. It does not depend on any command.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub enum ClientError {
     #[error("{}", no_agent(path, cause))]
     NoAgent { path: PathBuf, cause: std::io::Error },
-    #[error("the connection to the agent broke: {0}")]
+    #[error("lost the connection to the agent: {0}")]
     Broken(String),
     /// What the API answered.
     #[error("{message}")]
@@ -34,7 +34,7 @@ pub enum ClientError {
     /// It has done nothing, and will answer soon.
     #[error("{0}")]
     Starting(String),
-    #[error("the agent's answer makes no sense: {0}")]
+    #[error("invalid response from the agent: {0}")]
     Nonsense(String),
 }
 
@@ -42,10 +42,10 @@ fn no_agent(path: &Path, cause: &std::io::Error) -> String {
     let path = path.display();
     match cause.kind() {
         ErrorKind::PermissionDenied => format!(
-            "only root may speak to the agent at {path}: type it with 'sudo', or use kubectl; 'skein kubeconfig --merge', as root, gives it access"
+            "only root can connect to the agent at {path}: use 'sudo', or run 'skein kubeconfig --merge' as root and then use kubectl"
         ),
         _ => format!(
-            "no agent answers at {path}: {cause}\n  start it with 'systemctl start skein' or 'skein agent', or name its socket with --socket. If it does not stay up, its log says why: 'journalctl -u skein'"
+            "cannot connect to the agent at {path}: {cause}\n  start it with 'systemctl start skein' or 'skein agent', or specify its socket with --socket. If it keeps exiting, check 'journalctl -u skein'"
         ),
     }
 }
@@ -122,7 +122,7 @@ impl Client {
                 other => return other,
             }
             if tried == 0 {
-                crate::output::warn("the agent of this machine is starting: waiting for it");
+                crate::output::warn("the agent on this node is starting: waiting for it");
             }
             tried += 1;
             tokio::time::sleep(PAUSE).await;

@@ -1,6 +1,4 @@
-//! The commands: one closed list, one file for each group.
-//!
-//! Decides what can be typed. The work is in the modules below and in the agent.
+//! The list of all commands, and the dispatch to the module that implements each.
 
 mod address_pool;
 mod agent;
@@ -23,6 +21,7 @@ mod explain;
 mod expose;
 mod files;
 mod get;
+mod help;
 mod image;
 mod images;
 mod info;
@@ -58,11 +57,11 @@ use crate::client::{Client, ClientError};
 use crate::output::Format;
 pub use run::NOTHING_RAN;
 
-/// skein: one container cluster out of Linux machines.
+/// skein: a container cluster for Linux machines, with no control plane to operate.
 #[derive(Debug, Parser)]
 #[command(name = "skein", version, about)]
 pub struct Skein {
-    /// The agent's socket.
+    /// Path of the agent's socket.
     #[arg(long, global = true, env = "SKEIN_SOCKET", default_value = "/run/skein/agent.sock")]
     socket: PathBuf,
     #[command(subcommand)]
@@ -72,196 +71,176 @@ pub struct Skein {
 /// Where to look for objects.
 #[derive(Debug, Clone, Args)]
 pub struct Scope {
-    /// Namespace of the objects.
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run this machine's agent.
+    /// Run the node agent in the foreground.
     Agent(agent::Agent),
-    /// Create a cluster with this machine as its first member.
+    /// Create a cluster with this machine as its first node.
     Init(cluster::Init),
-    /// Make this machine a member of a cluster.
+    /// Join this machine to a cluster.
     Join(cluster::Join),
-    /// Check this machine; in a cluster, all machines and the ways between them.
-    #[command(after_help = "Example: skein doctor 192.0.2.11")]
+    /// Check this machine, or all nodes and the connectivity between them.
     Doctor(doctor::Doctor),
-    /// Give all machines another binary, one after the other. Containers go on.
-    #[command(after_help = "Example: skein upgrade skein_*.deb")]
+    /// Upgrade all nodes, one at a time, while containers keep running.
     Upgrade(upgrade::Upgrade),
-    /// Join tokens.
+    /// Manage join tokens.
     #[command(subcommand)]
     Token(cluster::Token),
-    /// The cluster as a whole.
+    /// Manage the cluster: status, voters, backups and recovery.
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// What the cluster has and runs, in a few lines.
+    /// Show a summary of the cluster's nodes, pods and images.
     Info,
-    /// The machines.
+    /// Manage nodes.
     #[command(subcommand)]
     Node(cluster::Node),
-    /// Print a kubeconfig for the administrator.
+    /// Print a kubeconfig with administrator credentials.
     Kubeconfig(kubeconfig::Kubeconfig),
-    /// Create or change objects from files.
-    #[command(after_help = "Example: skein apply -f web.yaml")]
+    /// Create or update resources from manifests.
     Apply(apply::Apply),
-    /// List the files that a container has changed, or with -f what 'skein apply' would change.
+    /// List a container's changed files, or with -f show what 'skein apply' would change.
     ///
-    /// With -f the exit code is 1 if anything would change. After an error it is 2.
-    #[command(after_help = "Example: skein diff -f web.yaml")]
+    /// With -f, the exit code is 0 if there are no differences, 1 if there are, and 2 on an error.
     Diff(diff::Diff),
-    /// List the fields of a kind, with their types and defaults.
-    #[command(after_help = "Example: skein explain deployment.spec.strategy")]
+    /// Show the fields of a resource kind, with their types and defaults.
     Explain(explain::Explain),
-    /// Create objects by words, or from files that must be new.
+    /// Create a resource from arguments or from manifests.
     Create(create::Create),
-    /// Make a Service for pods that are there.
-    #[command(after_help = "Example: skein expose deployment web --port=80")]
+    /// Create a Service for a workload or pod.
     Expose(expose::Expose),
-    /// Delete objects.
-    #[command(after_help = "Example: skein delete deployment web")]
+    /// Delete resources.
     Delete(delete::Delete),
-    /// Show objects.
-    #[command(after_help = "Example: skein get pods -o wide")]
+    /// List resources.
     Get(get::Get),
-    /// Show one object in detail, with its events.
-    #[command(after_help = "Example: skein describe pod web-5d4f9c8b7-x2x9l")]
+    /// Show the details and events of a resource.
     Describe(describe::Describe),
-    /// What happened lately.
+    /// List recent events.
     Events(get::Events),
-    /// Print a container's output.
-    #[command(after_help = "Example: skein logs -f deployment/web")]
+    /// Print the logs of a container.
     Logs(logs::Logs),
-    /// Run a command in a container.
-    #[command(after_help = "Example: skein exec -it web sh")]
+    /// Run a command in a running container.
     Exec(exec::Exec),
-    /// Talk to a container's first process.
+    /// Attach to the main process of a running container.
     Attach(exec::Attach),
     /// Copy files to and from containers.
-    #[command(after_help = "Example: skein cp web:/etc/hosts hosts")]
     Cp(cp::Cp),
-    /// Make ports of a pod ports of this machine.
-    #[command(after_help = "Example: skein port-forward deployment/web 8080:80")]
+    /// Forward local ports to a pod.
     PortForward(port_forward::PortForward),
-    /// Change the number of replicas.
-    #[command(after_help = "Example: skein scale deployment/web --replicas=3")]
+    /// Set the number of replicas of a workload.
     Scale(rollout::Scale),
-    /// Follow, pause, restart and undo how workloads change.
+    /// Manage the rollout of a workload.
     #[command(subcommand)]
     Rollout(rollout::Rollout),
-    /// Set and remove labels: skein label pod/web tier=front old-
+    /// Set or remove labels on a resource.
     Label(change::Mark),
-    /// Set and remove annotations.
+    /// Set or remove annotations on a resource.
     Annotate(change::Mark),
-    /// Change single fields of objects.
+    /// Update fields of a resource.
     Patch(change::Patch),
-    /// Change an object in your editor.
+    /// Edit a resource in your editor.
     Edit(change::Edit),
-    /// Change images and variables of what runs.
+    /// Set the images or environment variables of a workload.
     #[command(subcommand)]
     Set(set::Set),
-    /// Place nothing new on a machine.
+    /// Mark nodes as unschedulable.
     Cordon(cluster::Machines),
-    /// Let a machine that was cordoned or drained take part again.
+    /// Mark nodes as schedulable.
     Uncordon(cluster::Machines),
-    /// Empty a machine before work on it, as 'skein node drain'.
+    /// Drain nodes for maintenance, like 'skein node drain'.
     Drain(cluster::Drain),
-    /// Keep pods that do not tolerate it off machines.
-    #[command(after_help = "Example: skein taint nodes host2 only=databases:NoSchedule")]
+    /// Set or remove taints on a node.
     Taint(taint::Taint),
-    /// Who you are to the cluster, and what you may do.
+    /// Show your identity and permissions.
     #[command(subcommand)]
     Auth(auth::Auth),
-    /// Run a container, as with docker.
-    #[command(after_help = "Example: skein run -d --name web -p 8080:80 nginx")]
+    /// Create and run a container from an image.
     Run(Box<run::Run>),
     /// List containers.
     Ps(containers::Ps),
-    /// Stop containers; they keep their files.
+    /// Stop running containers.
     Stop(containers::Stop),
-    /// Start containers that were stopped or have ended.
+    /// Start stopped containers.
     Start(containers::Start),
-    /// Stop containers and start them again.
+    /// Restart containers.
     Restart(containers::Stop),
     /// Send a signal to containers.
     Kill(containers::Kill),
     /// Remove containers.
     Rm(containers::Rm),
-    /// Wait until containers end, and print their exit codes; with --for until objects are as they should be.
-    #[command(after_help = "Example: skein wait --for=condition=Ready pod/web")]
+    /// Wait for containers to exit, or with --for, for a condition on resources.
     Wait(wait::Wait),
-    /// Which ports of the machine lead to a container.
+    /// List the published ports of a container.
     Port(containers::Named),
-    /// Show containers or images in detail.
+    /// Show details of containers, images or volumes.
     Inspect(containers::Inspect),
-    /// What nodes or pods use of processors and memory, or the processes of a container.
-    #[command(after_help = "Example: skein top pods -A --sort-by=memory")]
+    /// Show the CPU and memory usage of nodes or pods, or a container's processes.
     Top(top::Top),
-    /// What containers use of processors and memory.
+    /// Show the live CPU and memory usage of containers.
     Stats(containers::Stats),
-    /// Containers, with docker's verbs.
+    /// Manage containers.
     #[command(subcommand)]
     Container(containers::Container),
-    /// Remove the containers that have ended.
+    /// Remove all stopped containers.
     Prune(containers::Prune),
-    /// Containers, images and volumes together.
+    /// Remove unused containers, images and volumes.
     #[command(subcommand)]
     System(containers::System),
-    /// Volumes of containers.
+    /// Manage volumes.
     #[command(subcommand)]
     Volume(volume::Volume),
-    /// Networks that are apart from each other.
+    /// Manage isolated container networks.
     #[command(subcommand, visible_alias = "net")]
     Network(network::Network),
-    /// Addresses for services of type LoadBalancer.
+    /// Manage address pools for LoadBalancer Services.
     #[command(subcommand)]
     AddressPool(address_pool::AddressPool),
-    /// Images of the cluster.
+    /// Manage images.
     #[command(subcommand)]
     Image(image::Image),
-    /// Build an image of a Dockerfile.
-    #[command(after_help = "Example: skein build -t web:1 .")]
+    /// Build an image from a Dockerfile.
     Build(Box<build::Build>),
-    /// Builds and their cache.
+    /// Manage builds and the build cache.
     #[command(subcommand, alias = "buildx")]
     Builder(build::Builder),
-    /// Make an image of what a container has changed.
-    #[command(after_help = "Example: skein commit web web:2")]
+    /// Create an image from a container's changes.
     Commit(containers::Commit),
-    /// Get images from their registries.
+    /// Pull images from a registry.
     Pull(images::Pull),
-    /// Give an image to the registry that its name names.
+    /// Push an image to a registry.
     Push(images::Push),
     /// Log in to a registry.
     Login(images::Login),
-    /// Forget the login for a registry.
+    /// Log out from a registry.
     Logout(images::Logout),
-    /// Load images from an archive, for example of 'docker save'.
+    /// Load images into the cluster from a tar archive.
     Load(images::Load),
-    /// Write images into an archive.
+    /// Save images to a tar archive.
     Save(images::Save),
-    /// Show how an image was made.
+    /// Show the history of an image.
     History(images::History),
     /// List images.
     Images(images::Images),
-    /// Give an image a further name.
+    /// Add a tag to an image.
     Tag(images::Tag),
-    /// Remove images by name.
+    /// Remove images.
     Rmi(images::Rmi),
-    /// Users of the cluster's own registry.
+    /// Manage users of the built-in registry.
     #[command(subcommand)]
     User(users::User),
-    /// Repositories of the cluster's own registry.
+    /// Manage access to repositories in the built-in registry.
     #[command(subcommand, visible_alias = "repo")]
     Repository(users::Repository),
-    /// The cluster's own registry.
+    /// Configure clients to trust the built-in registry.
     #[command(subcommand)]
     Registry(users::Registry),
-    /// Print what makes a shell complete skein's commands and the cluster's names.
+    /// Print a shell completion script.
     Completion(completion::Completion),
-    /// Write the manual pages.
+    /// Generate the man pages.
     Man(manual::Man),
     /// Print the version and commit of this binary.
     Version,
@@ -402,18 +381,5 @@ mod tests {
     #[test]
     fn no_command_has_two_arguments_of_one_name() {
         Skein::command().debug_assert();
-    }
-
-    #[test]
-    fn examples_are_commands() {
-        let command = Skein::command();
-        let helps = command.get_subcommands().filter_map(|one| one.get_after_help()).map(ToString::to_string);
-        let examples: Vec<String> =
-            helps.filter_map(|help| help.strip_prefix("Example: skein ").map(String::from)).collect();
-        assert!(examples.len() >= 10);
-        for example in examples {
-            let parsed = line::parse(example.split(' ').map(Into::into).collect());
-            assert!(parsed.is_ok(), "{example}: {parsed:?}");
-        }
     }
 }

@@ -1,6 +1,6 @@
-//! The `skein` binary: parses, runs, prints the error.
+//! Entry point of the `skein` binary: parses the command line, runs the command and prints any error.
 //!
-//! Decides which program this is. `skein shim` and `skein oci` must start before any thread exists.
+//! `skein shim` and `skein oci` are dispatched first, because they must start before any thread exists.
 
 // First, for its macros.
 #[macro_use]

@@ -1,7 +1,6 @@
-//! Tables and documents on a terminal.
+//! Prints tables, documents, warnings and errors. It makes no requests.
 //!
-//! Decides widths and colours, and what a reader that has gone means: no error, and nothing that a command does stays undone for it.
-//! It must not ask the agent anything.
+//! A closed pipe is not an error, and does not keep a command from finishing its work.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, IsTerminal, Write};
@@ -46,7 +45,7 @@ pub fn has_ended() -> bool {
 /// Why what was printed is not all there, if somebody wants it: a full disk, and not a reader that has gone.
 pub fn failure() -> Option<String> {
     let kind = ENDED.get().filter(|kind| **kind != ErrorKind::BrokenPipe)?;
-    Some(format!("the output could not be written: {kind}"))
+    Some(format!("cannot write the output: {kind}"))
 }
 
 pub fn line(text: Arguments) {

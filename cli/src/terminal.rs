@@ -1,4 +1,4 @@
-//! The user's own terminal while a program elsewhere has it.
+//! Controls the local terminal: raw mode for interactive sessions, and password prompts.
 
 use std::io::{self, Read};
 
@@ -31,7 +31,7 @@ pub fn read_hidden() -> io::Result<String> {
         match keys.next().transpose()? {
             None | Some(b'\r' | b'\n') => break Ok(()),
             // Ctrl-C and Ctrl-D
-            Some(3 | 4) => break Err(io::Error::new(io::ErrorKind::Interrupted, "nothing was entered")),
+            Some(3 | 4) => break Err(io::Error::new(io::ErrorKind::Interrupted, "input cancelled")),
             // Backspace takes a whole character, Ctrl-U all.
             Some(8 | 127) => while typed.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
             Some(21) => typed.clear(),
@@ -41,5 +41,6 @@ pub fn read_hidden() -> io::Result<String> {
     drop(raw);
     println!();
     ended?;
-    String::from_utf8(typed).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "this is no UTF-8"))
+    String::from_utf8(typed)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the input is not valid UTF-8"))
 }

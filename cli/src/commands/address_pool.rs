@@ -1,6 +1,6 @@
-//! `skein address-pool`: the addresses that LoadBalancer services get.
+//! `skein address-pool`: manages the addresses for LoadBalancer Services.
 //!
-//! Decides what a pool is called that nobody names, and when to doubt that its addresses can be reached.
+//! Chooses a default name for a pool, and warns if its addresses may be unreachable.
 
 use api::balancer;
 use api::prefix::Ipv4Net;
@@ -14,26 +14,23 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub enum AddressPool {
-    /// Give the cluster addresses of the machines' subnet that nothing else uses, DHCP included.
-    #[command(
-        visible_alias = "create",
-        after_help = "Example: skein address-pool add 192.0.2.100-192.0.2.120"
-    )]
+    /// Add a pool of unused addresses from the nodes' subnet, outside any DHCP range.
+    #[command(visible_alias = "create")]
     Add {
-        /// FIRST-LAST, a prefix such as 192.0.2.96/28, or one address.
+        /// A range (FIRST-LAST), a CIDR such as 192.0.2.96/28, or a single address.
         #[arg(required = true)]
         addresses: Vec<String>,
-        /// Its name; else it is called by its first address.
+        /// Name of the pool [default: derived from its first address].
         #[arg(long)]
         name: Option<String>,
     },
-    /// List pools, and which service has which address on which machine.
+    /// List pools, and the Service and node of each allocated address.
     #[command(visible_alias = "list")]
     Ls,
-    /// Remove pools that no service has an address of.
+    /// Remove pools that have no allocated addresses.
     #[command(visible_alias = "remove")]
     Rm {
-        /// Their names, or their addresses as they were added.
+        /// Pool names, or the address ranges as they were added.
         #[arg(required = true)]
         names: Vec<String>,
     },
@@ -68,7 +65,7 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
         subnets.as_array().into_iter().flatten().filter_map(|one| one.as_str()?.parse().ok()).collect();
     for first in firsts.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first))) {
         output::warn(&format!(
-            "{first} is in no subnet of this machine: clients need a route for it onto the machines' segment"
+            "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `skein agent`: runs the agent of this machine in the foreground.
+//! `skein agent`: parses the agent's flags and runs it in the foreground.
 
 use std::io::IsTerminal;
 use std::net::IpAddr;
@@ -16,46 +16,47 @@ const TALKATIVE: &str = "hickory_server";
 
 #[derive(Debug, Args)]
 pub struct Agent {
-    /// Where the agent keeps everything; on a real file system.
+    /// Data directory; must be on a persistent file system.
     #[arg(long, default_value = "/var/lib/skein")]
     data: PathBuf,
-    /// Where it keeps what a boot forgets; a tmpfs.
+    /// Runtime state directory; should be on a tmpfs.
     #[arg(long, default_value = "/run/skein")]
     run: PathBuf,
-    /// This machine's address towards the others [default: found by itself].
+    /// IP address at which other nodes reach this node [default: auto-detected].
     #[arg(long)]
     address: Option<IpAddr>,
-    /// UDP port of the mesh.
+    /// UDP port for communication between nodes.
     #[arg(long, default_value_t = ::agent::start::config::MESH_PORT)]
     mesh_port: u16,
-    /// TCP port of the API.
+    /// TCP port of the Kubernetes API.
     #[arg(long, default_value_t = ::agent::start::config::API_PORT)]
     api_port: u16,
-    /// Leave TCP port 5000 to another program: this machine is not the cluster's registry then.
+    /// Disable the built-in registry on this node, leaving TCP port 5000 free.
     #[arg(long)]
     no_registry: bool,
-    /// Leave TCP ports 80 and 443 to another program: this machine serves no Ingresses then.
+    /// Disable the Ingress proxy on this node, leaving TCP ports 80 and 443 free.
     #[arg(long)]
     no_ingress: bool,
-    /// Parent of all containers' cgroups, in every hierarchy.
+    /// Parent cgroup of all containers, in every hierarchy.
     #[arg(long, default_value = "/skein")]
     cgroup_parent: String,
-    /// Name of the node [default: the host's name].
+    /// Node name [default: the hostname].
     #[arg(long)]
     name: Option<String>,
-    /// DNS servers for names outside the cluster [default: those of /etc/resolv.conf].
+    /// DNS servers for names outside the cluster [default: from /etc/resolv.conf].
     #[arg(long)]
     upstream_dns: Vec<IpAddr>,
-    /// How long, in seconds, certificates of members last that this machine signs while it leads.
+    /// Lifetime, in seconds, of the node certificates that this node signs as leader.
     #[arg(long, hide = true, default_value_t = ::agent::timing::CERTIFICATE_LIFETIME.as_secs())]
     certificate_lifetime_s: u64,
-    /// How often, in seconds, the replicas' states are compared while this machine leads.
+    /// Interval, in seconds, between replica consistency checks while this node is the leader.
     #[arg(long, hide = true, default_value_t = ::agent::timing::COMPARE_STATES.as_secs())]
     compare_states_s: u64,
-    /// For 'skein upgrade': only answer pings for the agent with these flags, while it is away.
+    /// Only answer liveness probes while the agent with the same flags restarts (used by 'skein upgrade').
     #[arg(long, hide = true)]
     stand_in: bool,
-    /// What is logged: error, warn, info, debug, or a filter such as info,agent=debug (hickory_server=info: every DNS query).
+    /// Log level (error, warn, info, debug) or a filter such as info,agent=debug; hickory_server=info logs every DNS
+    /// query.
     #[arg(long, env = "SKEIN_LOG", default_value = "info")]
     log: String,
 }
@@ -71,7 +72,7 @@ impl Agent {
             .init();
         if std::io::stderr().is_terminal() {
             eprintln!(
-                "The agent logs here until Ctrl-C. 'skein agent 2>>/var/log/skein.log &' leaves the prompt to you."
+                "The agent logs to this terminal until Ctrl-C. To run it in the background: 'skein agent 2>>/var/log/skein.log &'"
             );
         }
         // A task that died alone would leave half an agent; whoever started this one starts it anew.

@@ -1,7 +1,6 @@
-//! Words that users of other tools type by habit, and skein does not have.
+//! Hints for commands of other tools (Docker, Swarm, Nomad, kubectl) that skein does not have.
 //!
-//! Decides what is answered: the command that does it here, or what helps meanwhile. A word that becomes a command leaves the
-//! table; a test says so.
+//! Each hint names the equivalent skein command or a workaround. A test checks that no real command is in the table.
 
 /// What is said after "skein has no WORDS".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,25 +16,24 @@ enum Answer {
 use Answer::{Instead, Kubectl, Meanwhile};
 
 const COMPOSE: Answer = Meanwhile(
-    "'kompose convert' makes manifests of a compose file, and 'skein apply -f DIRECTORY' starts them",
+    "convert the Compose file to manifests with 'kompose convert', then run 'skein apply -f DIRECTORY'",
 );
-const ONE_NETWORK: Answer =
-    Instead("a container is in one network for good: 'skein run --network NAME IMAGE' makes it there");
-const NOMAD_JOB: Answer =
-    Instead("write it as a Deployment or a Job of Kubernetes, then 'skein apply -f FILE' runs it");
-const SEARCH: Answer = Instead("look on the registry's own page, then 'skein pull IMAGE'");
-const FOUND: Answer = Instead("'skein init' makes a cluster with this machine as its first member");
-const INVITE: Answer = Instead("'skein token create' prints the line that makes a further machine a member");
-const LEAVE: Answer = Instead("'skein node drain NAME', then 'skein node rm NAME' takes a machine off");
-const MACHINES: Answer = Instead("'skein node ls' lists the machines");
-const STATUS: Answer = Instead("'skein cluster status' shows the cluster and its machines");
-const BACKUP: Answer = Instead("'skein cluster backup FILE' writes the whole state to a file");
-const SERVICES: Answer = Instead("'skein get deployments,services' lists what runs and how it is reached");
-const IMPORT: Answer = Instead(
-    "'skein build -t NAME .' makes an image of a Dockerfile with the lines FROM scratch and ADD files.tar /",
+const ONE_NETWORK: Answer = Instead(
+    "the network of a container cannot be changed: recreate it with 'skein run --network NAME IMAGE'",
 );
+const NOMAD_JOB: Answer = Instead("write a Kubernetes Deployment or Job, then run 'skein apply -f FILE'");
+const SEARCH: Answer = Instead("search on the website of the registry, then run 'skein pull IMAGE'");
+const FOUND: Answer = Instead("'skein init' creates a cluster with this machine as its first node");
+const INVITE: Answer = Instead("'skein token create' prints the command that joins another node");
+const LEAVE: Answer = Instead("to remove a node, run 'skein node drain NAME', then 'skein node rm NAME'");
+const MACHINES: Answer = Instead("'skein node ls' lists the nodes");
+const STATUS: Answer = Instead("'skein cluster status' shows the cluster and its nodes");
+const BACKUP: Answer = Instead("'skein cluster backup FILE' saves the cluster state to a file");
+const SERVICES: Answer = Instead("'skein get deployments,services' lists the Deployments and Services");
+const IMPORT: Answer =
+    Instead("use 'skein build -t NAME .' with a Dockerfile that contains FROM scratch and ADD files.tar /");
 const UNCHANGED: Answer =
-    Instead("a container stays as it was made: 'skein rm -f NAME', then 'skein run IMAGE' makes it anew");
+    Instead("a container cannot be modified: recreate it with 'skein rm -f NAME', then 'skein run IMAGE'");
 
 /// Of several rows that fit, the one with most words counts.
 const TABLE: &[(&str, Answer)] = &[
@@ -45,157 +43,171 @@ const TABLE: &[(&str, Answer)] = &[
     ("export", Meanwhile("'skein cp NAME:/ DIRECTORY' copies a container's files")),
     ("compose", COMPOSE),
     ("up", COMPOSE),
-    ("down", Instead("'skein delete -f FILE' removes what 'skein apply -f FILE' made")),
+    ("down", Instead("'skein delete -f FILE' deletes what 'skein apply -f FILE' created")),
     ("network connect", ONE_NETWORK),
     ("network disconnect", ONE_NETWORK),
-    ("container create", Instead("'skein run -d IMAGE' makes a container and starts it")),
+    ("container create", Instead("'skein run -d IMAGE' creates and starts a container")),
     ("container update", UNCHANGED),
     ("container rename", UNCHANGED),
     ("update", UNCHANGED),
     ("rename", UNCHANGED),
-    ("pause", Meanwhile("'skein stop NAME' ends a container and keeps its files")),
-    ("unpause", Instead("'skein start NAME' starts a container that was stopped")),
+    ("pause", Meanwhile("'skein stop NAME' stops a container and keeps its files")),
+    ("unpause", Instead("'skein start NAME' starts a stopped container")),
     ("search", SEARCH),
     (
         "context",
-        Instead("skein asks the agent of its own machine: type it there, or name a socket with --socket"),
+        Instead("skein connects to the local agent: run it on the node, or specify a socket with --socket"),
     ),
     ("system df", Instead("'skein images' lists the images with their sizes")),
-    ("system events", Instead("'skein events -A' shows what happened")),
-    ("system info", Instead("'skein info' shows what the cluster has and runs")),
-    ("secret create", Instead("'skein create secret generic NAME --from-file=FILE' does it")),
+    ("system events", Instead("'skein events -A' lists recent events")),
+    ("system info", Instead("'skein info' shows a summary of the cluster")),
+    ("secret create", Instead("use 'skein create secret generic NAME --from-file=FILE'")),
     ("secret ls", Instead("'skein get secrets' lists them")),
-    ("secret rm", Instead("'skein delete secret NAME' does it")),
-    ("secret inspect", Instead("'skein describe secret NAME' does it")),
+    ("secret rm", Instead("use 'skein delete secret NAME'")),
+    ("secret inspect", Instead("use 'skein describe secret NAME'")),
     ("secret", Instead("'skein get secrets' lists them")),
     ("config ls", Instead("'skein get configmaps' lists them")),
-    ("config rm", Instead("'skein delete configmap NAME' does it")),
-    ("config create", Instead("'skein create configmap NAME --from-file=FILE' does it")),
+    ("config rm", Instead("use 'skein delete configmap NAME'")),
+    ("config create", Instead("use 'skein create configmap NAME --from-file=FILE'")),
     ("config", Kubectl),
     // swarm
     ("swarm init", FOUND),
     (
         "swarm join",
-        Instead("'skein join ADDRESS --token TOKEN' does it; 'skein token create' prints that line"),
+        Instead("use 'skein join ADDRESS --token TOKEN'; 'skein token create' prints the full command"),
     ),
     ("swarm join-token", INVITE),
     ("swarm leave", LEAVE),
-    ("swarm ca", Instead("the cluster renews its certificates by itself")),
-    ("swarm unlock", Instead("'skein cluster unlock --recovery-key FILE' opens the keyring")),
-    ("swarm unlock-key", Instead("'skein cluster recovery-key' makes a new recovery key")),
+    ("swarm ca", Instead("the cluster renews its certificates automatically")),
+    ("swarm unlock", Instead("'skein cluster unlock --recovery-key FILE' unlocks the keyring")),
+    ("swarm unlock-key", Instead("'skein cluster recovery-key' generates a new recovery key")),
     ("swarm", STATUS),
     (
         "service create",
         Instead(
-            "'skein create deployment NAME --image=IMAGE' does it, then 'skein expose deployment/NAME --port=80'",
+            "use 'skein create deployment NAME --image=IMAGE', then 'skein expose deployment/NAME --port=80'",
         ),
     ),
     ("service ls", SERVICES),
     ("service list", SERVICES),
-    ("service ps", Instead("'skein get pods -o wide' lists what runs, and where")),
-    ("service logs", Instead("'skein logs deployment/NAME' does it")),
-    ("service scale", Instead("'skein scale deployment/NAME --replicas=3' does it")),
-    ("service rm", Instead("'skein delete deployment/NAME service/NAME' does it")),
-    ("service inspect", Instead("'skein describe deployment/NAME' does it")),
+    ("service ps", Instead("'skein get pods -o wide' lists the pods and their nodes")),
+    ("service logs", Instead("use 'skein logs deployment/NAME'")),
+    ("service scale", Instead("use 'skein scale deployment/NAME --replicas=3'")),
+    ("service rm", Instead("use 'skein delete deployment/NAME service/NAME'")),
+    ("service inspect", Instead("use 'skein describe deployment/NAME'")),
     (
         "service update",
-        Instead("'skein set image deployment/NAME CONTAINER=IMAGE' does it, or 'skein edit deployment/NAME'"),
+        Instead("use 'skein set image deployment/NAME CONTAINER=IMAGE' or 'skein edit deployment/NAME'"),
     ),
-    ("service rollback", Instead("'skein rollout undo deployment/NAME' does it")),
-    ("service run", Instead("'skein run -d IMAGE' starts a container, 'skein apply -f FILE' a Deployment")),
+    ("service rollback", Instead("use 'skein rollout undo deployment/NAME'")),
+    (
+        "service run",
+        Instead("'skein run -d IMAGE' starts a container, and 'skein apply -f FILE' creates a Deployment"),
+    ),
     ("service", SERVICES),
     ("stack ls", SERVICES),
     ("stack services", SERVICES),
-    ("stack ps", Instead("'skein get pods -o wide' lists what runs, and where")),
-    ("stack rm", Instead("'skein delete -f FILE' removes what 'skein apply -f FILE' made")),
+    ("stack ps", Instead("'skein get pods -o wide' lists the pods and their nodes")),
+    ("stack rm", Instead("'skein delete -f FILE' deletes what 'skein apply -f FILE' created")),
     ("stack", COMPOSE),
-    ("node ps", Instead("'skein describe node NAME' lists the pods of a machine")),
-    ("node inspect", Instead("'skein describe node NAME' does it")),
+    ("node ps", Instead("'skein describe node NAME' lists the pods on a node")),
+    ("node inspect", Instead("use 'skein describe node NAME'")),
     (
         "node update",
         Instead(
-            "'skein node drain NAME' empties a machine, 'skein node undrain NAME' lets it take part again",
+            "'skein node drain NAME' drains a node, and 'skein node undrain NAME' makes it schedulable again",
         ),
     ),
-    ("node promote", Instead("the cluster chooses who votes; 'skein cluster voters 3' says how many")),
-    ("node demote", Instead("the cluster chooses who votes; 'skein cluster voters 3' says how many")),
+    (
+        "node promote",
+        Instead("the cluster selects its voters automatically; 'skein cluster voters 3' sets their number"),
+    ),
+    (
+        "node demote",
+        Instead("the cluster selects its voters automatically; 'skein cluster voters 3' sets their number"),
+    ),
     // nomad
     ("job run", NOMAD_JOB),
     ("job plan", NOMAD_JOB),
     ("job init", NOMAD_JOB),
-    ("job status", Instead("'skein get all' lists what runs")),
-    ("job stop", Instead("'skein delete deployment/NAME' does it")),
-    ("job scale", Instead("'skein scale deployment/NAME --replicas=3' does it")),
-    ("job restart", Instead("'skein rollout restart deployment/NAME' does it")),
-    ("job revert", Instead("'skein rollout undo deployment/NAME' does it")),
-    ("job history", Instead("'skein rollout history deployment/NAME' does it")),
+    ("job status", Instead("'skein get all' lists the workloads")),
+    ("job stop", Instead("use 'skein delete deployment/NAME'")),
+    ("job scale", Instead("use 'skein scale deployment/NAME --replicas=3'")),
+    ("job restart", Instead("use 'skein rollout restart deployment/NAME'")),
+    ("job revert", Instead("use 'skein rollout undo deployment/NAME'")),
+    ("job history", Instead("use 'skein rollout history deployment/NAME'")),
     ("job", Instead("'skein get jobs,deployments' lists them")),
-    ("alloc logs", Instead("'skein logs NAME' does it")),
-    ("alloc exec", Instead("'skein exec -it NAME sh' does it")),
-    ("alloc status", Instead("'skein describe pod NAME' does it")),
-    ("alloc stop", Instead("'skein delete pod NAME' does it; what made the pod replaces it")),
-    ("alloc restart", Instead("'skein restart NAME' does it")),
-    ("alloc", Instead("'skein get pods -o wide' lists what runs, and where")),
+    ("alloc logs", Instead("use 'skein logs NAME'")),
+    ("alloc exec", Instead("use 'skein exec -it NAME sh'")),
+    ("alloc status", Instead("use 'skein describe pod NAME'")),
+    ("alloc stop", Instead("use 'skein delete pod NAME'; the pod's controller replaces it")),
+    ("alloc restart", Instead("use 'skein restart NAME'")),
+    ("alloc", Instead("'skein get pods -o wide' lists the pods and their nodes")),
     ("node status", MACHINES),
-    ("node eligibility", Instead("'skein node drain NAME' empties a machine and keeps it empty")),
+    ("node eligibility", Instead("'skein node drain NAME' evicts a node's pods and marks it unschedulable")),
     ("server members", MACHINES),
     ("server join", INVITE),
     ("server force-leave", LEAVE),
-    ("server", Instead("'skein agent' runs a machine's part, and 'skein init' makes a cluster")),
+    ("server", Instead("'skein agent' runs the node agent, and 'skein init' creates a cluster")),
     ("operator snapshot", BACKUP),
     ("operator", STATUS),
-    ("monitor", Instead("'journalctl -fu skein' shows the agent's log, 'skein events -A' what happened")),
+    (
+        "monitor",
+        Instead("'journalctl -fu skein' shows the agent log, and 'skein events -A' lists recent events"),
+    ),
     ("status", STATUS),
     // k3s
-    ("kubectl", Instead("leave 'kubectl' out: 'skein get pods' is the same")),
-    ("crictl", Instead("'skein ps' lists containers, 'skein images' images")),
-    ("ctr", Instead("'skein ps' lists containers, 'skein images' images")),
+    ("kubectl", Instead("omit 'kubectl', as in 'skein get pods'")),
+    ("crictl", Instead("'skein ps' lists containers, and 'skein images' lists images")),
+    ("ctr", Instead("'skein ps' lists containers, and 'skein images' lists images")),
     ("etcd-snapshot", BACKUP),
-    ("secrets-encrypt", Instead("the cluster's secrets are always encrypted")),
-    ("check-config", Instead("'skein doctor' checks the machines, and says what is missing")),
+    ("secrets-encrypt", Instead("Secrets are always encrypted")),
+    ("check-config", Instead("'skein doctor' checks the nodes and reports problems")),
     // uncloud and others
     ("machine init", FOUND),
     ("machine add", INVITE),
     ("machine ls", MACHINES),
-    ("machine rm", Instead("'skein node rm NAME' does it")),
+    ("machine rm", Instead("use 'skein node rm NAME'")),
     ("machine token", INVITE),
     ("machine", MACHINES),
-    ("deploy", Instead("'skein apply -f FILE' does it")),
+    ("deploy", Instead("use 'skein apply -f FILE'")),
     ("node add", INVITE),
     ("cluster init", FOUND),
     ("cluster create", FOUND),
     (
         "cluster join",
-        Instead("'skein join ADDRESS --token TOKEN' does it; 'skein token create' prints that line"),
+        Instead("use 'skein join ADDRESS --token TOKEN'; 'skein token create' prints the full command"),
     ),
     ("cluster info", STATUS),
     ("cluster ls", MACHINES),
     ("members", MACHINES),
     ("leave", LEAVE),
     ("backup", BACKUP),
-    ("restore", Instead("'skein cluster restore FILE' makes a cluster out of a backup")),
+    ("restore", Instead("'skein cluster restore FILE' creates a cluster from a backup")),
     (
         "install",
-        Instead("'skein apply -f FILE' runs manifests; 'helm' works with the file of 'skein kubeconfig'"),
+        Instead(
+            "'skein apply -f FILE' applies manifests, and 'helm' works with the output of 'skein kubeconfig'",
+        ),
     ),
-    ("helm", Instead("'helm' itself works with the file of 'skein kubeconfig'")),
-    ("shell", Instead("'skein exec -it NAME sh' opens one in a container")),
+    ("helm", Instead("use 'helm' directly, with the output of 'skein kubeconfig'")),
+    ("shell", Instead("'skein exec -it NAME sh' opens a shell in a container")),
     ("ssh", Instead("'skein exec -it NAME sh' opens a shell in a container")),
-    ("show", Instead("'skein get pods' lists, 'skein describe pod NAME' shows one in detail")),
-    ("list", Instead("'skein get pods' lists pods, 'skein ps' containers")),
-    ("ls", Instead("'skein get pods' lists pods, 'skein ps' containers")),
+    ("show", Instead("'skein get pods' lists pods, and 'skein describe pod NAME' shows the details of one")),
+    ("list", Instead("'skein get pods' lists pods, and 'skein ps' lists containers")),
+    ("ls", Instead("'skein get pods' lists pods, and 'skein ps' lists containers")),
     ("pods", Instead("'skein get pods' lists them")),
     ("nodes", MACHINES),
     ("deployments", Instead("'skein get deployments' lists them")),
     ("services", SERVICES),
-    ("log", Instead("'skein logs NAME' does it")),
+    ("log", Instead("use 'skein logs NAME'")),
     // kubectl
     ("cluster-info", STATUS),
     ("api-resources", Kubectl),
     ("api-versions", Kubectl),
     ("autoscale", Kubectl),
     ("certificate", Kubectl),
-    ("create service", Instead("'skein expose deployment/NAME --port=80' does it")),
+    ("create service", Instead("use 'skein expose deployment/NAME --port=80'")),
     ("create clusterrole", Kubectl),
     ("create clusterrolebinding", Kubectl),
     ("create cronjob", Kubectl),
@@ -227,7 +239,9 @@ pub fn to(typed: &[String]) -> Option<String> {
         Instead(text) => format!("skein has no '{words}': {text}"),
         Meanwhile(text) => format!("skein has no '{words}' yet: {text}"),
         Kubectl => {
-            format!("skein has no '{words}' yet: 'kubectl {words}' does it, after 'skein kubeconfig --merge'")
+            format!(
+                "skein has no '{words}' yet: use 'kubectl {words}' after running 'skein kubeconfig --merge'"
+            )
         }
     })
 }

@@ -1,4 +1,4 @@
-//! `skein apply`.
+//! `skein apply`: creates or updates objects from manifests.
 
 use std::path::PathBuf;
 
@@ -20,15 +20,15 @@ pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration
 pub struct Apply {
     #[command(flatten)]
     files: Files,
-    /// More files; what a shell makes of 'skein apply -f *.yaml'.
+    /// Additional files, so that 'skein apply -f *.yaml' works.
     #[arg(value_name = "FILE")]
     more: Vec<PathBuf>,
     #[command(flatten)]
     scope: Scope,
-    /// Fields that the kind does not have: refuse them, warn of them, or leave them out.
+    /// How to handle unknown fields: reject them, warn about them or drop them.
     #[arg(long, value_enum, default_value = "strict", num_args = 0..=1, default_missing_value = "strict", require_equals = true)]
     validate: Validate,
-    /// Say what would be done, and change nothing. The cluster is asked also with 'client'.
+    /// Show what would be done without changing anything; 'client' also contacts the cluster.
     #[arg(long, value_parser = ["none", "client", "server"], default_value = "none", num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     dry_run: String,
 }
@@ -74,7 +74,7 @@ impl Apply {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         if !self.files.are_named() && self.more.is_empty() {
             return Err(CommandError::Usage(
-                "name what to apply: skein apply -f FILE; '-f -' reads standard input".into(),
+                "no manifests specified: use 'skein apply -f FILE', or '-f -' for standard input".into(),
             ));
         }
         let is_dry = self.dry_run != "none";
@@ -92,10 +92,7 @@ impl Apply {
                 }
             };
             for field in &object.repeated {
-                output::warn(&format!(
-                    "{}: {field} is there more than once; the last one counts",
-                    object.source
-                ));
+                output::warn(&format!("{}: duplicate field {field}; the last value is used", object.source));
             }
             match applier.apply(client, &object).await {
                 Ok(applied) => {
@@ -108,7 +105,7 @@ impl Apply {
                 }
             }
         }
-        if all { Ok(()) } else { Err(CommandError::Usage("not everything was applied".into())) }
+        if all { Ok(()) } else { Err(CommandError::Usage("some resources could not be applied".into())) }
     }
 }
 

@@ -1,6 +1,4 @@
-//! `skein auth`: who asks, and what that one may do.
-//!
-//! Decides how a question is put. The answer is the cluster's.
+//! `skein auth`: shows the caller's identity and permissions, as reported by the API.
 
 use std::process::ExitCode;
 
@@ -14,32 +12,32 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub enum Auth {
-    /// Print yes, or no with the exit code 1: skein auth can-i create pods
+    /// Check whether an action is allowed; exits with 1 if it is not.
     CanI(CanI),
-    /// Print your name and groups.
+    /// Print your username and groups.
     Whoami,
 }
 
 #[derive(Debug, Args)]
 pub struct CanI {
-    /// get, list, watch, create, update, patch, delete or '*'.
+    /// API verb: get, list, watch, create, update, patch, delete or '*'.
     #[arg(required_unless_present = "list")]
     verb: Option<String>,
-    /// KIND, KIND/NAME, '*' or a path such as /version.
+    /// KIND, KIND/NAME, '*' or a URL path such as /version.
     #[arg(required_unless_present = "list")]
     what: Option<String>,
-    /// A part of the object, such as log or scale.
+    /// Subresource, such as log or scale.
     #[arg(long)]
     subresource: Option<String>,
-    /// List all that you may do.
+    /// List all allowed actions.
     #[arg(long, conflicts_with = "verb")]
     list: bool,
-    /// The exit code alone.
+    /// Print nothing; only set the exit code.
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
     scope: Scope,
-    /// In all namespaces.
+    /// Check the action in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
 }

@@ -1,6 +1,7 @@
-//! `skein build`: an image of a Dockerfile, with docker's flags.
+//! `skein build`: builds an image from a Dockerfile, with Docker's flags.
 //!
-//! Decides which files and values are meant, and pulls what the build begins with, with the logins of whoever types. The agent builds.
+//! Resolves the context, build arguments and secrets, and pulls base images with the user's credentials. The agent runs
+//! the build.
 
 mod progress;
 
@@ -26,66 +27,66 @@ const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub struct Build {
-    /// The directory that COPY reads from; '-' for none, with the Dockerfile on standard input.
+    /// Build context directory; '-' reads the Dockerfile from standard input and uses no context.
     #[arg(value_name = "DIRECTORY")]
     context: PathBuf,
-    /// The image's name, as NAME:TAG; may be repeated.
+    /// Name of the image, as NAME:TAG (repeatable).
     #[arg(short, long)]
     tag: Vec<String>,
-    /// In place of the directory's Dockerfile or Containerfile; '-' for standard input.
+    /// Path of the Dockerfile, or '-' for standard input [default: Dockerfile or Containerfile in the context].
     #[arg(short, long)]
     file: Option<PathBuf>,
-    /// NAME=VALUE for an ARG, or NAME for the value that it has here.
+    /// Set a build argument: NAME=VALUE, or NAME to take the value from your environment.
     #[arg(long, value_name = "VARIABLE")]
     build_arg: Vec<String>,
-    /// Build up to this stage.
+    /// Build stage to stop at.
     #[arg(long, value_name = "STAGE")]
     target: Option<String>,
-    /// Do every step anew.
+    /// Do not use the build cache.
     #[arg(long)]
     no_cache: bool,
-    /// KEY=VALUE
+    /// Set a label on the image: KEY=VALUE.
     #[arg(long)]
     label: Vec<String>,
-    /// id=NAME,src=FILE or id=NAME,env=VARIABLE, for RUN --mount=type=secret.
+    /// Secret for RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE.
     #[arg(long)]
     secret: Vec<String>,
-    /// Ask registries whether the images that it begins with are newer.
+    /// Always check for newer versions of the base images.
     #[arg(long)]
     pull: bool,
-    /// Push it under each of its names.
+    /// Push every tag of the image after the build.
     #[arg(long, requires = "tag")]
     push: bool,
-    /// The network of RUN steps, 'host' or 'none'.
+    /// Network for RUN instructions: a network name, 'host' or 'none'.
     #[arg(long)]
     network: Option<String>,
-    /// Print only the image's id.
+    /// Print only the image ID.
     #[arg(short, long)]
     quiet: bool,
-    /// Write the image's id to this file.
+    /// Write the image ID to this file.
     #[arg(long, value_name = "FILE")]
     iidfile: Option<PathBuf>,
-    /// How steps and their output are shown.
+    /// Style of the progress output.
     #[arg(long, value_enum, default_value = "auto")]
     progress: Style,
-    /// Only this machine's is built.
+    /// Target platform; only this node's platform is supported.
     #[arg(long, value_parser = ["linux/amd64"])]
     platform: Option<String>,
-    /// What happens anyway.
+    /// Accepted for Docker compatibility; has no effect.
     #[arg(long, aliases = ["force-rm", "load", "layers"], hide = true, action = clap::ArgAction::Count)]
     rm: u8,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Builder {
-    /// The same as 'skein build'.
+    /// Build an image from a Dockerfile, like 'skein build'.
     Build(Box<Build>),
-    /// Forget the cluster's cached steps, and empty this machine's cache mounts.
+    /// Remove the cluster's build cache and this node's cache mounts.
     Prune {
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(short, long)]
         force: bool,
-        /// It is all of it anyway.
+        /// Accepted for Docker compatibility; the whole cache is always removed.
         #[arg(short, long)]
         all: bool,
     },
@@ -114,7 +115,7 @@ impl Build {
         let context = empty.as_ref().map_or(self.context.as_path(), |empty| empty.path());
         let context = context.canonicalize().ok().filter(|context| context.is_dir()).ok_or_else(|| {
             CommandError::Usage(format!(
-                "{} is no directory: name the one with the files to build from, as in 'skein build .'",
+                "build context {} is not a directory: specify one, as in 'skein build .'",
                 context.display()
             ))
         })?;
@@ -158,7 +159,7 @@ impl Build {
         let found = self.file.clone().or(piped).or_else(|| usual.find(|path| path.exists()));
         found.ok_or_else(|| {
             CommandError::Usage(format!(
-                "there is no Dockerfile in {}: -f FILE names one",
+                "no Dockerfile found in {}: specify one with -f FILE",
                 self.context.display()
             ))
         })
@@ -193,7 +194,7 @@ async fn follow(client: &Client, order: &str, style: Style) -> Result<Value, Com
     let (mut progress, mut tick) = (Progress::new(style), tokio::time::interval(TICK));
     loop {
         let line = tokio::select! {
-            line = lines.next() => line.unwrap_or(json!({"error": "the agent has ended: build again, finished steps are cached"})),
+            line = lines.next() => line.unwrap_or(json!({"error": "the agent stopped during the build: run the build again; completed steps are cached"})),
             _ = tick.tick() => Value::Null,
         };
         progress.show(&line);
@@ -206,14 +207,16 @@ async fn follow(client: &Client, order: &str, style: Style) -> Result<Value, Com
 fn secret(text: &str) -> Result<(&str, Vec<u8>), CommandError> {
     let wrong = |why: &str| CommandError::Usage(format!("--secret {text}: {why}"));
     let parts: BTreeMap<&str, &str> = text.split(',').filter_map(|part| part.split_once('=')).collect();
-    let id = *parts.get("id").ok_or_else(|| wrong("write id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
+    let id = *parts.get("id").ok_or_else(|| wrong("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
     let source = parts.get("src").or(parts.get("source"));
     let value = match source.filter(|_| parts.get("type") != Some(&"env")) {
         Some(file) => bytes(Path::new(file))?,
         None => {
             let name = parts.get("env").or(source).unwrap_or(&id);
             std::env::var_os(name)
-                .ok_or_else(|| wrong(&format!("{name} is not set; 'sudo -E' hands it on")))?
+                .ok_or_else(|| {
+                    wrong(&format!("environment variable {name} is not set; use 'sudo -E' to preserve it"))
+                })?
                 .into_encoded_bytes()
         }
     };
@@ -229,7 +232,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
     };
     match file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
         0..=FILE_MAX => Ok(bytes),
-        _ => Err(CommandError::Usage(format!("{} has more than {} KiB", path.display(), FILE_MAX >> 10))),
+        _ => Err(CommandError::Usage(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
     }
 }
 
@@ -237,7 +240,7 @@ fn text(path: &Path) -> Result<String, CommandError> {
     let text = String::from_utf8(bytes(path)?).ok().filter(|text| !text.contains('\0'));
     let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
     text.ok_or_else(|| {
-        CommandError::Usage(format!("{} is no text in UTF-8: save it as that", path.display()))
+        CommandError::Usage(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))
     })
 }
 

@@ -1,6 +1,6 @@
-//! `skein label`, `annotate`, `patch` and `edit`: objects that are there, changed in place.
+//! `skein label`, `annotate`, `patch` and `edit`: update existing objects.
 //!
-//! Decides what a pair means (`a=b` sets, `a-` removes), and what becomes of an edited text that is refused.
+//! Parses the pairs (`a=b` sets, `a-` removes), and saves an edit that the API rejects to a file.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,14 +16,14 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Mark {
-    /// KIND NAME, KIND/NAME or the name alone; then NAME=VALUE to set and NAME- to remove.
+    /// KIND NAME, KIND/NAME or NAME, followed by KEY=VALUE to set or KEY- to remove.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
     #[command(flatten)]
     among: things::Among,
-    /// Also where it has another value.
+    /// Overwrite existing values.
     #[arg(long)]
     overwrite: bool,
 }
@@ -43,7 +43,9 @@ impl Mark {
     async fn run(self, client: &Client, field: &str, done: &str) -> Result<(), CommandError> {
         let (typed, pairs) = pairs(&self.words);
         if pairs.is_empty() {
-            return Err(CommandError::Usage("say what to set: NAME=VALUE, or NAME- to remove it".into()));
+            return Err(CommandError::Usage(
+                "no changes specified: use NAME=VALUE to set, or NAME- to remove".into(),
+            ));
         }
         for (kind, object) in self.among.objects(client, &self.scope.namespace, &typed).await? {
             let name = object["metadata"]["name"].as_str().unwrap_or("");
@@ -52,13 +54,15 @@ impl Mark {
                 |(key, value): &&Pair| value.is_some() && own[key].is_string() && own[key] != json!(value);
             if let Some((key, _)) = pairs.iter().find(other).filter(|_| !self.overwrite) {
                 let (title, old) = (words::title(kind, name), own[key].as_str().unwrap_or(""));
-                return Err(CommandError::Usage(format!("{title} has {key}={old}: --overwrite changes it")));
+                return Err(CommandError::Usage(format!(
+                    "{title} already has {key}={old}: use --overwrite to change it"
+                )));
             }
             let fields: Map<String, Value> =
                 pairs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
             let patch = json!({"metadata": {field: fields}});
             let changed = send(client, (kind, &object), "merge-patch", &patch).await?;
-            println!("{} {}", words::title(kind, name), if changed { done } else { "is so already" });
+            println!("{} {}", words::title(kind, name), if changed { done } else { "unchanged" });
         }
         Ok(())
     }
@@ -92,31 +96,31 @@ pub async fn send(
 
 #[derive(Debug, Args)]
 pub struct Patch {
-    /// KIND NAME, KIND/NAME or the name alone.
+    /// The resource: KIND NAME, KIND/NAME or NAME.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
     #[command(flatten)]
     among: things::Among,
-    /// What changes, as JSON or YAML.
+    /// The patch, as JSON or YAML.
     #[arg(short, long, required_unless_present = "patch_file", conflicts_with = "patch_file")]
     patch: Option<String>,
-    /// A file with it.
+    /// Read the patch from this file.
     #[arg(long, value_name = "FILE")]
     patch_file: Option<PathBuf>,
-    /// How it is meant.
+    /// Patch type.
     #[arg(long = "type", value_enum, default_value = "strategic")]
     form: Form,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Form {
-    /// Lists of named things, such as containers, are merged by their names.
+    /// Strategic merge patch: lists such as containers are merged by name.
     Strategic,
-    /// Lists are replaced.
+    /// JSON merge patch: lists are replaced.
     Merge,
-    /// A list of operations (RFC 6902).
+    /// JSON patch: a list of operations (RFC 6902).
     Json,
 }
 
@@ -129,7 +133,7 @@ impl Patch {
             }
             (None, None) => String::new(),
         };
-        let wrong = |why: String| CommandError::Usage(format!("the patch cannot be read: {why}"));
+        let wrong = |why: String| CommandError::Usage(format!("invalid patch: {why}"));
         let document = api::document::yaml::read(&text).into_iter().next();
         let (_, document) =
             document.ok_or_else(|| wrong("it is empty".into()))?.map_err(|error| wrong(error.to_string()))?;
@@ -149,7 +153,7 @@ impl Patch {
 
 #[derive(Debug, Args)]
 pub struct Edit {
-    /// KIND NAME, KIND/NAME or the name alone.
+    /// The resource: KIND NAME, KIND/NAME or NAME.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
@@ -182,7 +186,7 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
         Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file.path()).status()?;
     if !status.success() {
         return Err(CommandError::Usage(format!(
-            "the editor '{editor}' failed, and nothing was changed; EDITOR names another"
+            "the editor '{editor}' failed, and nothing was changed; set EDITOR to use another editor"
         )));
     }
     let after = std::fs::read_to_string(file.path())?;
@@ -195,7 +199,7 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
         let (_, path) = file.keep().map_err(|error| error.error)?;
         let path = path.display();
         return Err(CommandError::Usage(format!(
-            "{error}\n  what you wrote is in {path}: 'skein apply -f {path}' tries it again"
+            "{error}\n  your changes are saved in {path}: retry with 'skein apply -f {path}'"
         )));
     }
     println!("{title} edited");

@@ -19,16 +19,16 @@ use crate::output;
 pub use drain::{Drain, Machines};
 pub use node::Node;
 
-const NEXT: &str = "Next, on any member:
+const NEXT: &str = "Next steps, on any node:
 
-  skein cluster status             shows the machines; of three or more, any one may fail
-  skein run -d -p 8080:80 nginx    runs a container
-  skein apply -f FILE              runs manifests of Kubernetes
-  skein kubeconfig --merge         lets kubectl and helm in";
+  skein cluster status             show the nodes; with three or more, any one can fail
+  skein run -d -p 8080:80 nginx    run a container
+  skein apply -f FILE              apply Kubernetes manifests
+  skein kubeconfig --merge         set up access for kubectl and helm";
 
 #[derive(Debug, Args)]
 pub struct Init {
-    /// Name of this node [default: the host's name].
+    /// Node name [default: the hostname].
     #[arg(long)]
     name: Option<String>,
 }
@@ -44,22 +44,21 @@ impl Init {
 
 fn print_founded(answer: &Value) {
     let text = |field: &str| answer[field].as_str().unwrap_or("").to_string();
-    println!("Cluster {} created; this machine is its first member, \"{}\".", &text("cluster"), text("name"));
+    println!("Cluster {} created; this machine is its first node, \"{}\".", &text("cluster"), text("name"));
     print_join(&text("address"), &text("token"));
     print_recovery_key(answer);
 }
 
 fn print_recovery_key(answer: &Value) {
     println!(
-        "Recovery key. It is shown now and kept nowhere; whoever has it and a backup has the cluster's secrets. Keep it apart\n\
-         from the machines:\n\n  {}\n",
+        "Recovery key. It is shown only once and is not stored. Together with a backup, it decrypts the cluster's Secrets.\nKeep it outside the cluster:\n\n  {}\n",
         answer["recoveryKey"].as_str().unwrap_or("")
     );
 }
 
 fn print_join(address: &str, token: &str) {
     println!(
-        "On each further machine, with its agent running (the token is good for one hour):\n\n  skein join {address} --token {token}\n"
+        "To add a node, start its agent and run this on it (the token is valid for one hour):\n\n  skein join {address} --token {token}\n"
     );
 }
 
@@ -69,15 +68,15 @@ pub async fn post(client: &Client, path: &str, body: &Value) -> Result<Value, Co
 
 #[derive(Debug, Args)]
 #[command(
-    override_usage = "skein join <ADDRESS> --token <TOKEN>    ('skein token create' on a member prints this line)"
+    override_usage = "skein join <ADDRESS> --token <TOKEN>    ('skein token create' on any node prints this command)"
 )]
 pub struct Join {
-    /// Any member: its address or host name, with :PORT if its mesh port is not 7443.
+    /// IP address or hostname of any node in the cluster; add :PORT if its mesh port is not 7443.
     address: String,
-    /// The token that 'skein init' or 'skein token create' printed; '-' reads it from standard input.
+    /// Join token from 'skein init' or 'skein token create'; '-' reads it from standard input.
     #[arg(long)]
     token: String,
-    /// Name of this node [default: the host's name].
+    /// Node name [default: the hostname].
     #[arg(long)]
     name: Option<String>,
 }
@@ -115,16 +114,16 @@ pub fn member_at(text: &str) -> Result<SocketAddr, CommandError> {
     let is_name = place.contains(char::is_alphabetic);
     parse_address(place).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
         CommandError::Usage(format!(
-            "\"{text}\" is not an address, nor a name that is known here: write IP or IP:PORT"
+            "\"{text}\" is not an IP address or a resolvable hostname: use IP or IP:PORT"
         ))
     })
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Token {
-    /// Print a new join token.
+    /// Create and print a join token.
     Create {
-        /// Machines that join with it never keep the replicated state's votes.
+        /// Nodes that join with this token never become voters.
         #[arg(long)]
         no_voter: bool,
     },
@@ -141,56 +140,58 @@ impl Token {
 
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Who leads, who votes, who is alive, how far the state is.
+    /// Show the leader, the voters, the state of each node and the current revision.
     Status {
         #[command(flatten)]
         output: super::Output,
     },
-    /// Go on without voters that are destroyed, when the majority is lost for good. Says what it would do unless --yes is given.
+    /// Recover from a permanent loss of quorum. Without --yes, only shows the plan.
     Recover {
-        /// A voter that is destroyed or switched off for good; once for each.
+        /// Name of a voter that is destroyed or permanently powered off (repeatable).
         #[arg(long)]
         lost: Vec<String>,
-        /// Really do it.
+        /// Perform the recovery.
         #[arg(long)]
         yes: bool,
     },
-    /// Make a new recovery key and print it, this once. The one before opens nothing any more, except older backups.
+    /// Generate a new recovery key and print it once. The previous key then decrypts only older backups.
     RecoveryKey,
-    /// Open the keyring with the recovery key, when no voter that is left can ('cluster status' says so). Run it on the leader.
+    /// Unlock the keyring with the recovery key. Run this on the leader if 'skein cluster status' reports that no voter
+    /// can unlock it.
     Unlock {
-        /// A file with the recovery key; '-' reads it from standard input.
+        /// File that contains the recovery key; '-' reads it from standard input.
         #[arg(long, value_name = "FILE")]
         recovery_key: std::path::PathBuf,
     },
-    /// Write the cluster state to a file while the cluster runs. Image data and the contents of volumes are not included.
+    /// Save the state of the running cluster to a file. Image data and the contents of volumes are not included.
     Backup {
-        /// The file; what stands there is replaced once the backup is whole.
+        /// Output file; an existing file is replaced only when the backup is complete.
         file: std::path::PathBuf,
     },
-    /// How often each voter makes a backup on its own disk (below /var/lib/skein/backups), and how many it keeps. Shows it, or
-    /// changes what is given.
+    /// Show or change the schedule of automatic backups, which each voter saves in /var/lib/skein/backups.
     Backups {
-        /// 30m, 6h, 1d, or "off".
+        /// Interval between backups, such as 30m, 6h or 1d, or "off".
         #[arg(long)]
         every: Option<String>,
-        /// How many each voter keeps, 1 to 1000.
+        /// Number of backups that each voter keeps, 1 to 1000.
         #[arg(long)]
         keep: Option<u64>,
     },
-    /// Make a new cluster out of a backup, with this machine as its first member. It must belong to none.
+    /// Create a new cluster from a backup, with this machine as its first node. The machine must not be in a cluster.
     Restore {
+        /// The backup file.
         file: std::path::PathBuf,
-        /// Name of this node [default: the host's name].
+        /// Node name [default: the hostname].
         #[arg(long)]
         name: Option<String>,
-        /// A file with the recovery key of the backup's cluster ('-': standard input): without it the Secrets in the backup stay sealed.
+        /// File that contains the backup's recovery key ('-' for standard input); without it, Secrets cannot be
+        /// decrypted.
         #[arg(long, value_name = "FILE")]
         recovery_key: Option<std::path::PathBuf>,
     },
-    /// How many machines keep the state and vote: 1, 3, 5 or 7, or "auto" (1, 3 or 5 by how many there are).
+    /// Set the number of voters.
     Voters {
-        /// The count.
+        /// 1, 3, 5, 7, or "auto" for 1, 3 or 5 depending on the number of nodes.
         count: String,
     },
 }
@@ -202,7 +203,7 @@ impl Cluster {
             Cluster::Voters { count } => {
                 let body = json!({"count": count}).to_string().into_bytes();
                 client.ask(Method::PUT, "/skein/v1/voters", "application/json", body).await?;
-                println!("Voters: {count}. 'skein cluster status' shows who votes.");
+                println!("Voters: {count}. 'skein cluster status' shows which nodes are voters.");
                 Ok(())
             }
             Cluster::Recover { lost, yes } => state::recover(client, lost, yes).await,
@@ -224,7 +225,7 @@ impl Cluster {
             Cluster::Unlock { recovery_key } => {
                 let body = json!({"recoveryKey": state::read_key(&recovery_key)?});
                 post(client, "/skein/v1/unlock", &body).await?;
-                println!("The keyring is open: machines can join, certificates are renewed.");
+                println!("The keyring is unlocked: nodes can join, and certificates can be renewed.");
                 Ok(())
             }
             Cluster::Restore { file, name, recovery_key } => {
@@ -271,7 +272,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         version["waitsFor"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if !waits.is_empty() {
         println!(
-            "Note:      the cluster is raised to version {} once these are upgraded: {}",
+            "Note:      the cluster version rises to {} once these nodes are upgraded: {}",
             version["newest"],
             waits.join(", ")
         );
@@ -283,7 +284,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         status["members"].as_array().into_iter().flatten().filter(|member| member["networkBlocked"] == true)
     {
         println!(
-            "Note:      a firewall on {} drops pods' traffic: 'skein doctor' has the line that opens it",
+            "Note:      a firewall on {} drops pod traffic: 'skein doctor' prints the command that allows it",
             member["name"].as_str().unwrap_or("")
         );
     }
@@ -298,7 +299,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     }
     if status["brake"] == true {
         println!(
-            "Note:      too many machines died at once: pods are not replaced until machines return or 'skein node confirm-dead'"
+            "Note:      eviction is paused because too many nodes failed at once: pods are not replaced until nodes return or you run 'skein node confirm-dead'"
         );
     }
     println!();

@@ -1,6 +1,7 @@
-//! Tab in a shell: the shell runs this binary with the line so far, and is told what may follow.
+//! Shell completion: the shell runs this binary with the partial command line and receives the candidates.
 //!
-//! Decides which names an argument stands for. Where no agent answers at once there are none, and nothing is said.
+//! Maps each argument to the kind of names that it takes. If the agent does not respond quickly, no names are offered
+//! and no error is printed.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -38,14 +39,14 @@ complete -o nospace -o bashdefault -F _skein skein
 In ~/.zshrc, after compinit:    source <(skein completion zsh)
 In ~/.config/fish/config.fish:  skein completion fish | source")]
 pub struct Completion {
-    /// Which shell.
+    /// Shell to generate the script for.
     shell: Shell,
 }
 
 impl Completion {
     pub fn run(self) -> Result<(), CommandError> {
         let (shells, mut script) = (Shells::builtins(), Vec::new());
-        let unknown = || CommandError::Usage(format!("there is no completion for {}", self.shell));
+        let unknown = || CommandError::Usage(format!("completion is not supported for {}", self.shell));
         let shell = shells.completer(&self.shell.to_string()).ok_or_else(unknown)?;
         shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;
         output::write(&script);

@@ -1,6 +1,6 @@
-//! Docker's verbs for containers that are there: `stop`, `start`, `restart`, `kill`, `rm`, `wait`, `port`.
+//! Docker-style commands for existing containers: `stop`, `start`, `restart`, `kill`, `rm`, `wait` and `port`.
 //!
-//! Decides what each waits for. What the verbs do is the agents' matter.
+//! Each sends a request to the agent and waits for the result.
 
 mod commit;
 pub mod filters;
@@ -41,16 +41,17 @@ const PATIENCE: Duration = Duration::from_secs(3);
 /// Containers by name or id, and the namespace that they are in.
 #[derive(Debug, Args)]
 pub struct Named {
-    /// Names or ids, whole or their beginning.
+    /// Container names, IDs or ID prefixes.
     #[arg(required = true)]
     pub containers: Vec<String>,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     pub namespace: String,
 }
 
 #[derive(Debug, Args)]
 pub struct Stop {
-    /// Seconds until it is killed; else its own.
+    /// Seconds to wait before killing the container [default: its stop timeout].
     #[arg(short, long, visible_alias = "timeout")]
     time: Option<u32>,
     #[command(flatten)]
@@ -59,9 +60,10 @@ pub struct Stop {
 
 #[derive(Debug, Args)]
 pub struct Start {
-    /// Stay with its output.
+    /// Attach to the container's output.
     #[arg(short, long)]
     attach: bool,
+    /// Pass standard input to the container.
     #[arg(short, long)]
     interactive: bool,
     #[command(flatten)]
@@ -70,6 +72,7 @@ pub struct Start {
 
 #[derive(Debug, Args)]
 pub struct Kill {
+    /// Signal to send.
     #[arg(short, long, default_value = "KILL")]
     signal: String,
     #[command(flatten)]
@@ -78,10 +81,10 @@ pub struct Kill {
 
 #[derive(Debug, Args)]
 pub struct Rm {
-    /// Also one that runs.
+    /// Remove the container even if it is running.
     #[arg(short, long)]
     force: bool,
-    /// Also remove its anonymous volumes.
+    /// Also remove the container's anonymous volumes.
     #[arg(short, long)]
     volumes: bool,
     #[command(flatten)]
@@ -137,7 +140,7 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Standi
     {
         let name = names::shown(pod);
         return Err(CommandError::Usage(format!(
-            "container {name} is on {node}, which is not ready: 'skein rm -f {name}' gives it up"
+            "container {name} is on node {node}, which is not ready: remove the container with 'skein rm -f {name}'"
         )));
     }
     let mut standings = Standings::of(client, &tell(client, pod, verb).await?).await?;
@@ -196,7 +199,7 @@ impl Start {
             return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
         }
         let [word] = self.named.containers.as_slice() else {
-            return Err(CommandError::Usage("-a and -i are for one container at a time".into()));
+            return Err(CommandError::Usage("-a and -i can only be used with a single container".into()));
         };
         let pod = pods::found(client, &self.named.namespace, word).await?;
         begin(client, &pod, "start?attach=true").await?.attend(self.interactive).await
@@ -227,7 +230,7 @@ impl Named {
                     Standing::Ended(code) => break code,
                     Standing::Refused(why) => return Err(CommandError::Usage(why)),
                     Standing::Removed => {
-                        return Err(CommandError::Usage(format!("somebody has removed {word}")));
+                        return Err(CommandError::Usage(format!("container {word} was removed")));
                     }
                     _ => {}
                 }
@@ -254,7 +257,7 @@ impl Named {
         let text: String = lines.collect();
         if let Some(wanted) = wanted.filter(|_| text.is_empty()) {
             return Err(CommandError::Usage(format!(
-                "port {wanted} is not published: 'skein port {word}' lists those that are"
+                "port {wanted} is not published: 'skein port {word}' lists the published ports"
             )));
         }
         output::print(&text);
@@ -276,7 +279,7 @@ impl Rm {
         let name = names::shown(pod);
         if is_up(pod) && !self.force {
             return Err(CommandError::Usage(format!(
-                "container {name} is running: 'skein stop {name}' first, or 'skein rm -f {name}'"
+                "container {name} is running: stop it with 'skein stop {name}', or use 'skein rm -f {name}'"
             )));
         }
         if is_up(pod) && is_container(pod) {
@@ -289,45 +292,45 @@ impl Rm {
 
 #[derive(Debug, Subcommand)]
 pub enum Container {
-    /// Make an image of what it has changed.
+    /// Create an image from a container's changes.
     Commit(Commit),
-    /// List the files that it has added, changed and deleted.
+    /// List the files that a container has added, changed or deleted.
     Diff(Named),
     /// List containers.
     #[command(visible_alias = "list", visible_alias = "ps")]
     Ls(Ps),
-    /// Run a container.
+    /// Create and run a container from an image.
     Run(Box<Run>),
-    /// Run a command in a container.
+    /// Run a command in a running container.
     Exec(exec::Exec),
-    /// Talk to a container's first process.
+    /// Attach to the main process of a running container.
     Attach(exec::Attach),
-    /// Print a container's output.
+    /// Print the logs of a container.
     Logs(logs::Logs),
     /// Copy files to and from containers.
     Cp(cp::Cp),
-    /// Stop containers; they keep their files.
+    /// Stop running containers.
     Stop(Stop),
-    /// Start containers that were stopped or have ended.
+    /// Start stopped containers.
     Start(Start),
-    /// Stop containers and start them again.
+    /// Restart containers.
     Restart(Stop),
     /// Send a signal to containers.
     Kill(Kill),
     /// Remove containers.
     #[command(alias = "remove")]
     Rm(Rm),
-    /// Wait until containers end, and print their exit codes.
+    /// Wait for containers to exit, and print their exit codes.
     Wait(Named),
-    /// Which ports of the machine lead to a container.
+    /// List the published ports of a container.
     Port(Named),
-    /// Show containers in detail.
+    /// Show details of containers.
     Inspect(Inspect),
-    /// The processes of a container.
+    /// List the processes of a container.
     Top(Top),
-    /// What containers use of processors and memory.
+    /// Show the live CPU and memory usage of containers.
     Stats(Stats),
-    /// Remove the containers that have ended.
+    /// Remove all stopped containers.
     Prune(Prune),
 }
 

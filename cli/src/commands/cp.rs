@@ -1,6 +1,7 @@
-//! `skein cp`: files to and from containers, by the `tar` that is in them.
+//! `skein cp`: copies files to and from a container by running `tar` in it.
 //!
-//! Decides what a path means, as docker and kubectl do: into a directory that is there, else under the new name.
+//! As with Docker and kubectl, the source is copied into the destination if that is an existing directory, and to that
+//! name otherwise.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream as Pipe;
@@ -18,13 +19,13 @@ use crate::client::{Client, ClientError, escape, start};
 
 #[derive(Debug, Args)]
 pub struct Cp {
-    /// LOCAL or [NAMESPACE/]POD:PATH.
+    /// Source: a local path, or [NAMESPACE/]POD:PATH.
     from: String,
-    /// The other one.
+    /// Destination: a local path, or [NAMESPACE/]POD:PATH.
     to: String,
     #[command(flatten)]
     scope: Scope,
-    /// Which container, where the pod has several.
+    /// Container name, if the pod has several containers.
     #[arg(short = 'c', long)]
     container: Option<String>,
 }
@@ -43,7 +44,7 @@ impl Cp {
         match (self.remote(client, &self.from), self.remote(client, &self.to)) {
             (Some(from), None) => from.settled().await?.download(Path::new(&self.to)).await,
             (None, Some(to)) => to.settled().await?.upload(Path::new(&self.from)).await,
-            _ => Err(CommandError::Usage("one of the two is a file here, the other one is POD:PATH".into())),
+            _ => Err(CommandError::Usage("one argument must be a local path, and the other POD:PATH".into())),
         }
     }
 
@@ -126,7 +127,7 @@ impl Remote<'_> {
     fn failed(&self, code: i32, said: &str) -> CommandError {
         CommandError::Usage(match code {
             126 | 127 => format!(
-                "the container has no tar, which copying needs: 'skein exec -i {} -- sh -c \"cat > FILE\"' copies a single file",
+                "copying requires tar in the container: to copy a single file without it, use 'skein exec -i {} -- sh -c \"cat > FILE\"'",
                 self.pod
             ),
             _ => format!("{}: {}", self.pod, said.trim()),
@@ -172,7 +173,7 @@ impl Remote<'_> {
                 _ => {}
             }
         }
-        Err(ClientError::Broken("the copy's end was not told".into()).into())
+        Err(ClientError::Broken("the copy stream closed without an exit status".into()).into())
     }
 }
 
@@ -189,7 +190,10 @@ fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> 
         let below: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
         let below = below.strip_prefix(base).unwrap_or(&below);
         if below.components().any(|part| !matches!(part, Component::Normal(_))) {
-            return Err(std::io::Error::other(format!("{}: leads out of what is copied", path.display())));
+            return Err(std::io::Error::other(format!(
+                "{}: path escapes the directory being copied",
+                path.display()
+            )));
         }
         let to = if below.as_os_str().is_empty() { target.to_owned() } else { target.join(below) };
         let kind = entry.header().entry_type();
@@ -201,7 +205,7 @@ fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> 
             }
             entry.unpack(&to)?;
         } else {
-            crate::output::warn(&format!("{} is no plain file: left out", path.display()));
+            crate::output::warn(&format!("skipping {}: not a regular file", path.display()));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! `skein create`: objects by words, as kubectl has it, or out of files that must be new.
+//! `skein create`: creates objects from arguments, as kubectl does, or from manifests.
 //!
-//! Decides the form of what is made; what goes into ConfigMaps and Secrets is read in `data`.
+//! The contents of ConfigMaps and Secrets are read in `data`.
 
 mod data;
 
@@ -32,7 +32,7 @@ pub struct Create {
 pub struct Made {
     #[command(flatten)]
     scope: Scope,
-    /// Make nothing; with '-o yaml' for a file to begin with.
+    /// Do not create anything; combine with '-o yaml' to generate a manifest.
     #[arg(long, value_enum, num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "client")]
     dry_run: DryRun,
     #[command(flatten)]
@@ -48,96 +48,112 @@ enum DryRun {
 
 #[derive(Debug, Args)]
 struct Containers {
-    /// The image.
+    /// Container image.
     #[arg(long, required = true)]
     image: Vec<String>,
-    /// The command and its arguments, in place of the image's.
+    /// Command and arguments, overriding the image's.
     #[arg(last = true)]
     command: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// A namespace.
+    /// Create a namespace.
     #[command(alias = "ns")]
     Namespace {
+        /// Name of the new resource.
         name: String,
         #[command(flatten)]
         made: Made,
     },
-    /// Pods that are replaced when they fail: skein create deployment web --image=nginx
+    /// Create a Deployment.
     #[command(alias = "deploy")]
     Deployment {
+        /// Name of the new resource.
         name: String,
         #[command(flatten)]
         containers: Containers,
+        /// Number of replicas.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..))]
         replicas: i32,
-        /// The port that its containers listen on.
+        /// Port that the container listens on.
         #[arg(long)]
         port: Option<u16>,
         #[command(flatten)]
         made: Made,
     },
-    /// Pods that run to their end.
+    /// Create a Job.
     Job {
+        /// Name of the new resource.
         name: String,
-        /// A job of this CronJob, now: cronjob/NAME
+        /// Create the Job from a CronJob: cronjob/NAME.
         #[arg(long, conflicts_with_all = ["image", "command"])]
         from: Option<String>,
+        /// Container image.
         #[arg(long, required_unless_present = "from")]
         image: Option<String>,
-        /// The command and its arguments, in place of the image's.
+        /// Command and arguments, overriding the image's.
         #[arg(last = true)]
         command: Vec<String>,
         #[command(flatten)]
         made: Made,
     },
-    /// Settings of words and files.
+    /// Create a ConfigMap from files or literal values.
     #[command(name = "configmap", alias = "cm")]
     ConfigMap {
+        /// Name of the new resource.
         name: String,
         #[command(flatten)]
         sources: Sources,
         #[command(flatten)]
         made: Made,
     },
-    /// What only few should read.
+    /// Create a Secret.
     #[command(subcommand)]
     Secret(Secret),
 }
 
 #[derive(Debug, Subcommand)]
 enum Secret {
-    /// Of words and files.
+    /// Create a Secret from files or literal values.
     Generic {
+        /// Name of the new resource.
         name: String,
         #[command(flatten)]
         sources: Sources,
+        /// Type of the Secret.
         #[arg(long = "type", default_value = "Opaque")]
         form: String,
         #[command(flatten)]
         made: Made,
     },
-    /// A certificate with its key.
+    /// Create a TLS Secret from a certificate and its key.
     Tls {
+        /// Name of the new resource.
         name: String,
+        /// Path of the PEM-encoded certificate.
         #[arg(long)]
         cert: PathBuf,
+        /// Path of the PEM-encoded private key.
         #[arg(long)]
         key: PathBuf,
         #[command(flatten)]
         made: Made,
     },
-    /// A login for a registry, to be named in a pod's imagePullSecrets.
+    /// Create a Secret with registry credentials, for a pod's imagePullSecrets.
     DockerRegistry {
+        /// Name of the new resource.
         name: String,
+        /// Address of the registry.
         #[arg(long, default_value = "https://index.docker.io/v1/")]
         docker_server: String,
+        /// Username for the registry.
         #[arg(long)]
         docker_username: String,
+        /// Password for the registry.
         #[arg(long)]
         docker_password: String,
+        /// Email address for the registry.
         #[arg(long, default_value = "")]
         docker_email: String,
         #[command(flatten)]
@@ -286,7 +302,7 @@ async fn post(
 async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(), CommandError> {
     if !files.are_named() {
         return Err(CommandError::Usage(
-            "say what to create: -f FILE, or for example 'deployment web --image=nginx'; 'skein create --help' lists all".into(),
+            "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
         ));
     }
     let mut all = true;
@@ -310,5 +326,5 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
         output::error(&refused);
         all = false;
     }
-    if all { Ok(()) } else { Err(CommandError::Usage("not everything was created".into())) }
+    if all { Ok(()) } else { Err(CommandError::Usage("some resources could not be created".into())) }
 }

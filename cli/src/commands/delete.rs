@@ -1,4 +1,4 @@
-//! `skein delete`.
+//! `skein delete`: deletes objects and waits until they are gone.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,25 +15,25 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Delete {
-    /// KIND NAME..., KIND/NAME..., names alone, or nothing with -f.
+    /// The resources: KIND NAME..., KIND/NAME... or NAME...; omit with -f.
     words: Vec<String>,
     #[command(flatten)]
     files: Files,
     #[command(flatten)]
     scope: Scope,
-    /// All objects of the kind in the namespace.
+    /// Delete all resources of the kind in the namespace.
     #[arg(long)]
     all: bool,
-    /// Delete pods at once, without waiting for their containers to stop.
+    /// Delete pods immediately, without waiting for their containers to stop.
     #[arg(long)]
     force: bool,
-    /// Seconds that containers get to stop.
+    /// Seconds that containers are given to stop.
     #[arg(long)]
     grace_period: Option<u64>,
-    /// Come back before the objects are gone.
+    /// Do not wait until the resources are gone.
     #[arg(long)]
     no_wait: bool,
-    /// Do not mind objects that are not there.
+    /// Do not fail if a resource does not exist.
     #[arg(long)]
     ignore_not_found: bool,
 }
@@ -68,7 +68,9 @@ impl Delete {
             targets.extend(self.by_words(client).await?);
         }
         if targets.is_empty() && !self.all && all {
-            return Err(CommandError::Usage("name what to delete: KIND NAME, KIND/NAME or -f FILE".into()));
+            return Err(CommandError::Usage(
+                "nothing to delete: specify KIND NAME, KIND/NAME or -f FILE".into(),
+            ));
         }
         let mut gone = Vec::new();
         for target in &targets {
@@ -93,14 +95,14 @@ impl Delete {
                 }
             }
         }
-        if all { Ok(()) } else { Err(CommandError::Usage("not everything was deleted".into())) }
+        if all { Ok(()) } else { Err(CommandError::Usage("some resources could not be deleted".into())) }
     }
 
     /// What a shell makes of `-f *.yaml`: files among the words.
     fn more_files(&mut self) -> Result<Vec<PathBuf>, CommandError> {
         let is_file = |word: &String| files::is_manifest(Path::new(word)) && Path::new(word).is_file();
         if let Some(file) = self.words.iter().find(|word| is_file(word) && !self.files.are_named()) {
-            return Err(CommandError::Usage(format!("{file} is a file: skein delete -f {file}")));
+            return Err(CommandError::Usage(format!("{file} is a file: use 'skein delete -f {file}'")));
         }
         Ok(self.words.extract_if(.., |word| is_file(word)).map(PathBuf::from).collect())
     }
@@ -113,7 +115,7 @@ impl Delete {
                 Some(name) => targets.push(Target { kind, namespace: self.scope.namespace.clone(), name }),
                 None if self.all => targets.extend(self.everything(client, kind).await?),
                 None => {
-                    let text = format!("name the {} to delete, or use --all", kind.plural);
+                    let text = format!("specify the {} to delete, or use --all", kind.plural);
                     return Err(CommandError::Usage(text));
                 }
             }

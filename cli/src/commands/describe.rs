@@ -1,7 +1,7 @@
-//! `skein describe`: one object in detail, with its events.
+//! `skein describe`: shows the details and events of an object.
 //!
-//! Decides what belongs to an object and has to be asked for. The layout of each kind is in the modules below; a kind without one
-//! is shown as it is.
+//! Fetches the object and its related objects. The submodules define the layout per kind; other kinds use a generic
+//! layout.
 
 mod machines;
 mod page;
@@ -19,7 +19,7 @@ use page::Page;
 
 #[derive(Debug, Args)]
 pub struct Describe {
-    /// KIND NAME, KIND/NAME, or the name alone.
+    /// The resource: KIND NAME, KIND/NAME or NAME.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]

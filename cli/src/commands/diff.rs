@@ -1,6 +1,6 @@
-//! `skein diff`: what `apply` would change, by a dry run in the cluster.
+//! `skein diff`: shows what `apply` would change, using a server-side dry run.
 //!
-//! Decides what is no difference, and the exit codes. It must not show what Secrets hold.
+//! Drops irrelevant differences and sets the exit code. It never prints the values of Secrets.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ const FAILED: u8 = 2;
 pub struct Diff {
     #[command(flatten)]
     files: Files,
-    /// A container; behind -f more files, which a shell makes of 'skein diff -f *.yaml'.
+    /// Container name; with -f, additional files, so that 'skein diff -f *.yaml' works.
     #[arg(value_name = "CONTAINER")]
     more: Vec<PathBuf>,
     #[command(flatten)]
@@ -39,7 +39,7 @@ impl Diff {
         if !self.files.are_named() {
             let name = self.more.first().filter(|_| self.more.len() == 1).and_then(|name| name.to_str());
             let is_file = |name: &str| [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
-            let usage = "'skein diff CONTAINER' lists the files that one has changed; 'skein diff -f FILE' compares manifests with the cluster";
+            let usage = "use 'skein diff CONTAINER' to list a container's changed files, or 'skein diff -f FILE' to compare manifests with the cluster";
             let name = name.filter(|name| !is_file(name)).ok_or(CommandError::Usage(usage.into()))?;
             super::containers::diff(client, &self.scope.namespace, name).await?;
             return Ok(0);

@@ -1,6 +1,6 @@
-//! `skein doctor`: whether machines have what a cluster needs.
+//! `skein doctor`: checks that nodes meet the cluster's requirements.
 //!
-//! Decides who looks: the agents, which know their flags, and this process where none does.
+//! The agents run the checks, because they know their own flags. If no agent is running, this process runs them.
 
 use std::process::ExitCode;
 
@@ -13,22 +13,21 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Before joining: a member to try the way to, as for 'skein join'.
+    /// Before joining: also test connectivity to this node, given as for 'skein join'.
     address: Option<String>,
 }
 
 impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         if !nix::unistd::geteuid().is_root() {
-            return Err(CommandError::Usage("only root may look at all this: type it with 'sudo'".into()));
+            return Err(CommandError::Usage("these checks require root: run the command with 'sudo'".into()));
         }
         let member = self.address.as_deref().map(super::cluster::member_at).transpose()?;
         let config = agent::Config::default();
         let mut machines = match of_members(client, false).await {
             Ok(machines) => machines,
             Err(error) if error.code() == Some(404) => {
-                let old =
-                    "it is older than this command, which looks at this machine only: 'skein upgrade FILE'";
+                let old = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
                 let mut machines = doctor::alone(&config, Err(old.into())).await;
                 // That agent has them.
                 machines[0].1.retain(|finding| finding.topic != "ports");

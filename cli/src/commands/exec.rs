@@ -1,4 +1,4 @@
-//! `skein exec` and `skein attach`: talking to a process in a container.
+//! `skein exec` and `skein attach`: connect the terminal to a process in a container.
 
 use std::io::{ErrorKind, IsTerminal};
 use std::process::ExitCode;
@@ -20,26 +20,26 @@ const LEAVE: [u8; 2] = [0x10, 0x11];
 
 #[derive(Debug, Args)]
 pub struct Exec {
-    /// The pod, or KIND/NAME of what makes pods.
+    /// Pod or container name, or a workload as KIND/NAME.
     pod: String,
     #[command(flatten)]
     talk: Talk,
-    /// NAME=VALUE, or NAME for the value that it has here.
+    /// Set an environment variable: NAME=VALUE, or NAME to take the value from your environment.
     #[arg(short, long, value_name = "VARIABLE")]
     env: Vec<String>,
-    /// Where the command begins.
+    /// Working directory inside the container.
     #[arg(short, long, value_name = "PATH")]
     workdir: Option<String>,
-    #[arg(help = "USER[:GROUP], by name or number", short, long)]
+    #[arg(help = "User to run as: USER[:GROUP], by name or ID", short, long)]
     user: Option<String>,
-    /// The command and its arguments.
+    /// Command to run, and its arguments.
     #[arg(trailing_var_arg = true, required = true)]
     command: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct Attach {
-    /// The pod, or KIND/NAME of what makes pods.
+    /// Pod or container name, or a workload as KIND/NAME.
     pod: String,
     #[command(flatten)]
     talk: Talk,
@@ -49,13 +49,13 @@ pub struct Attach {
 struct Talk {
     #[command(flatten)]
     scope: Scope,
-    /// Which container, where the pod has several.
+    /// Container name, if the pod has several containers.
     #[arg(short = 'c', long)]
     container: Option<String>,
-    /// Pass standard input on.
+    /// Pass standard input to the container.
     #[arg(short = 'i', long, alias = "interactive")]
     stdin: bool,
-    /// Standard input is a terminal.
+    /// Allocate a pseudo-terminal.
     #[arg(short = 't', long)]
     tty: bool,
 }
@@ -100,7 +100,7 @@ pub async fn attach_to(client: &Client, pod: &Value, stdin: bool) -> Result<Opti
 /// Keys reach a container's terminal from a terminal alone.
 pub fn check_terminal(is_needed: bool) -> Result<(), CommandError> {
     match is_needed && !std::io::stdin().is_terminal() {
-        true => Err(CommandError::Usage("standard input is no terminal: leave --tty (-t) out".into())),
+        true => Err(CommandError::Usage("standard input is not a terminal: omit --tty (-t)".into())),
         false => Ok(()),
     }
 }
@@ -120,7 +120,7 @@ impl Talk {
         if what == "attach" && self.tty {
             self.tty = pods::has_terminal(client, &self.scope.namespace, &pod, &container).await?;
             if !self.tty {
-                eprintln!("Container {container} has no terminal: Ctrl-C leaves it");
+                eprintln!("Container {container} has no terminal: press Ctrl-C to detach");
             }
         }
         Ok(self.carry(client, what, [&pod, &container], more).await?.unwrap_or(ExitCode::SUCCESS))
@@ -182,7 +182,7 @@ async fn show_output(mut reader: impl AsyncRead + Unpin) -> Result<ExitCode, Com
             ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } => {}
         }
     }
-    Err(ClientError::Broken("the command's end was not told".into()).into())
+    Err(ClientError::Broken("stream closed without an exit status".into()).into())
 }
 
 /// `leave` hears of Ctrl-P Ctrl-Q.

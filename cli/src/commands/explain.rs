@@ -1,6 +1,4 @@
-//! `skein explain`: the fields of a kind, from the schema in this binary. No agent is asked.
-//!
-//! Decides how types and flags of fields read.
+//! `skein explain`: prints the fields of a kind from the schema in this binary, without contacting the agent.
 
 use api::kinds::Kind;
 use api::schema::{Field, Schema, Shape, Type};
@@ -12,9 +10,9 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// A kind, or a field of it: pod.spec.containers
+    /// A kind or a field path, such as pod.spec.containers.
     path: String,
-    /// Also the fields of the fields.
+    /// Also show nested fields.
     #[arg(long)]
     recursive: bool,
 }
@@ -32,7 +30,7 @@ impl Explain {
             page += &format!("FIELD:     {}\n", cells(field, 0).join(" ").trim_end());
         }
         if kind.idle {
-            page += "NOTE:      objects of this kind are kept, and have no effect in this release\n";
+            page += "NOTE:      objects of this kind are stored, but have no effect in this release\n";
         }
         if let Some(inside) = inside {
             let mut rows = Vec::new();
@@ -67,7 +65,7 @@ fn find(path: &str) -> Result<Found, CommandError> {
         let Some(field) = inside.and_then(|inside| inside.fields.get(name)) else {
             let advice = match nearest(name, names(inside)) {
                 Some(near) => format!("did you mean {near}?"),
-                None => format!("'skein explain {at}' shows what it has"),
+                None => format!("'skein explain {at}' lists its fields"),
             };
             return Err(CommandError::Usage(format!("{at} has no field \"{name}\": {advice}")));
         };
@@ -94,7 +92,7 @@ fn held(shape: &Shape) -> Option<&'static Type> {
 
 fn cells(field: &Field, depth: usize) -> Vec<String> {
     let default = field.default.as_ref().filter(|value| !value.is_object());
-    let effect = if field.barred { "keeps a pod from starting" } else { "has no effect" };
+    let effect = if field.barred { "prevents the pod from starting" } else { "has no effect" };
     let idle = field.idle.as_deref().map(|usual| match usual {
         "" => format!("{effect} in this release"),
         usual => format!("anything but {usual} {effect} in this release"),

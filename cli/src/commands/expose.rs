@@ -1,6 +1,4 @@
-//! `skein expose`: a Service for pods that are there.
-//!
-//! Decides which pods it leads to, and to which of their ports.
+//! `skein expose`: creates a Service for an existing workload or pod, deriving its selector and ports.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -11,22 +9,22 @@ use crate::client::Client;
 
 #[derive(Debug, Args)]
 pub struct Expose {
-    /// KIND NAME, KIND/NAME or the name alone: a deployment, statefulset, replicaset, pod or service.
+    /// The deployment, statefulset, replicaset, pod or service: KIND NAME, KIND/NAME or NAME.
     #[arg(required = true)]
     words: Vec<String>,
-    /// The service's port; else those of the containers.
+    /// Port of the Service [default: the containers' ports].
     #[arg(long)]
     port: Option<u16>,
-    /// The containers' port, by number or name; else the same.
+    /// Container port, by number or name [default: the Service's port].
     #[arg(long)]
     target_port: Option<String>,
-    /// TCP, UDP or SCTP.
+    /// Protocol: TCP, UDP or SCTP.
     #[arg(long, default_value = "TCP", ignore_case = true, value_parser = ["TCP", "UDP", "SCTP"])]
     protocol: String,
-    /// NodePort opens a port on every machine.
+    /// Service type; NodePort opens a port on every node.
     #[arg(long = "type", default_value = "ClusterIP", value_parser = ["ClusterIP", "NodePort", "LoadBalancer"])]
     form: String,
-    /// Its name; else that of what it leads to.
+    /// Name of the Service [default: the name of the exposed resource].
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -38,14 +36,15 @@ impl Expose {
         let namespace = self.made.namespace();
         let has_pods = |kind: &api::Kind| matches!(kind.kind, "Deployment" | "StatefulSet" | "Pod");
         for (kind, name) in things::resolve(client, namespace, &self.words, has_pods).await? {
-            let name = name.ok_or_else(|| CommandError::Usage("name what to expose: KIND/NAME".into()))?;
+            let name =
+                name.ok_or_else(|| CommandError::Usage("specify the resource to expose: KIND/NAME".into()))?;
             let object = client.get(&words::path(kind, namespace, &name)).await?;
             let refused = |why: &str| CommandError::Usage(format!("{}: {why}", words::title(kind, &name)));
-            let selector =
-                selector(&object).ok_or_else(|| refused("it has no labels by which a service finds pods"))?;
+            let selector = selector(&object)
+                .ok_or_else(|| refused("it has no labels to use as the Service's selector"))?;
             let ports = self.ports(&object);
             if ports.is_empty() {
-                return Err(refused("its containers name no port: say which with --port"));
+                return Err(refused("its containers declare no ports: specify one with --port"));
             }
             let spec = json!({"selector": selector, "ports": ports, "type": self.form});
             let name = self.name.as_deref().unwrap_or(&name);

@@ -1,6 +1,6 @@
-//! The files that `-f` names, as objects of this cluster's kinds.
+//! Reads the manifests that `-f` names into objects.
 //!
-//! Decides which files are meant, what an object of a file is, and how a file is named where something is wrong with it.
+//! Expands directories, resolves each object's kind, and names the file in errors.
 
 use std::path::{Path, PathBuf};
 
@@ -15,13 +15,13 @@ const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
 #[derive(Debug, Args)]
 pub struct Files {
-    /// Files or directories with manifests; '-' reads standard input.
+    /// Manifest files or directories; '-' reads standard input.
     #[arg(short = 'f', long = "filename", value_name = "FILE")]
     named: Vec<PathBuf>,
-    /// Directories with all that is in them.
+    /// Read directories recursively.
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Taken to say what to do instead.
+    /// Not supported; accepted only to print a workaround.
     #[arg(short = 'k', long = "kustomize", hide = true)]
     kustomization: Option<PathBuf>,
 }
@@ -62,7 +62,7 @@ impl Files {
         if let Some(directory) = &self.kustomization {
             let directory = directory.display();
             let text =
-                format!("skein builds no kustomizations: kubectl kustomize {directory} | skein {verb} -f -");
+                format!("Kustomize is not built in: use kubectl kustomize {directory} | skein {verb} -f -");
             return Err(CommandError::Usage(text));
         }
         let mut found = Vec::new();
@@ -75,7 +75,7 @@ impl Files {
             }
         }
         if found.is_empty() {
-            Err(CommandError::Usage("the files hold no objects".into()))
+            Err(CommandError::Usage("the files contain no objects".into()))
         } else {
             Ok(found)
         }
@@ -94,7 +94,7 @@ impl Files {
             return Ok(vec![("standard input".into(), bytes)]);
         }
         if text.starts_with("https://") || text.starts_with("http://") {
-            let text = format!("skein reads files only: curl -fsSL {text} | skein {verb} -f -");
+            let text = format!("URLs are not supported: use curl -fsSL {text} | skein {verb} -f -");
             return Err(CommandError::Usage(text));
         }
         if !path.is_dir() {
@@ -113,7 +113,7 @@ impl Files {
             }
         }
         if inside.is_empty() {
-            return Err(CommandError::Usage(format!("{text} holds no .yaml, .yml or .json files")));
+            return Err(CommandError::Usage(format!("{text} contains no .yaml, .yml or .json files")));
         }
         inside.sort();
         let read =
@@ -126,11 +126,10 @@ impl Files {
 pub fn only(text: &str, scope: &Scope) -> Result<Object, CommandError> {
     let mut found = api::manifest::parse(text.as_bytes()).into_iter();
     match (found.next(), found.next()) {
-        (Some(Ok(manifest)), None) => {
-            object("the text", manifest, scope).map_err(|refused| CommandError::Usage(refused.to_string()))
-        }
+        (Some(Ok(manifest)), None) => object("the manifest", manifest, scope)
+            .map_err(|refused| CommandError::Usage(refused.to_string())),
         (Some(Err(error)), _) => Err(CommandError::Usage(error.to_string())),
-        _ => Err(CommandError::Usage("the text is not one object".into())),
+        _ => Err(CommandError::Usage("the manifest must contain exactly one object".into())),
     }
 }
 
@@ -147,7 +146,8 @@ fn object(file: &str, manifest: Manifest, scope: &Scope) -> Result<Object, Refus
     let kind = Kind::of(version, word).ok_or_else(|| {
         let known = Kind::by_user_word(word);
         let known = known.map(|kind| format!("kind: {} with apiVersion: {}", kind.kind, kind.api_version()));
-        let advice = known.map_or("this cluster does not have it".into(), |known| format!("write {known}"));
+        let advice =
+            known.map_or("this cluster does not support that kind".into(), |known| format!("use {known}"));
         refused(format!(
             "no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"
         ))
@@ -190,11 +190,11 @@ mod tests {
         assert_eq!(
             said(0),
             "a.yaml: document 1, line 1: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\" \
-             (name \"door\"): this cluster does not have it"
+             (name \"door\"): this cluster does not support that kind"
         );
         let kept = found[1].as_ref().unwrap();
         assert_eq!((kept.namespace.as_str(), kept.name.as_str()), ("own", "left"));
-        assert!(said(2).ends_with("write kind: Deployment with apiVersion: apps/v1"), "{}", said(2));
+        assert!(said(2).ends_with("use kind: Deployment with apiVersion: apps/v1"), "{}", said(2));
     }
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
         std::fs::create_dir(at("e")).unwrap();
         let files = Files { named: vec![at("e")], recursive: false, kustomization: None };
         let said = |path: &Path| files.read(path, "apply").unwrap_err().to_string();
-        assert!(said(&at("e")).ends_with("holds no .yaml, .yml or .json files"));
+        assert!(said(&at("e")).ends_with("contains no .yaml, .yml or .json files"));
         assert!(
             said(Path::new("https://a/b.yaml")).ends_with("curl -fsSL https://a/b.yaml | skein apply -f -")
         );

@@ -1,6 +1,4 @@
-//! `skein get` and `skein events`.
-//!
-//! Decides what is asked for; what is made of it is decided in `shape`.
+//! `skein get` and `skein events`: list and watch objects. The output is formatted in `shape`.
 
 mod shape;
 
@@ -15,38 +13,38 @@ use shape::Shape;
 
 #[derive(Debug, Args)]
 pub struct Get {
-    /// KIND, KIND NAME, KIND/NAME; several kinds with commas; 'all'.
+    /// The resources: KIND, KIND NAME, KIND/NAME, a comma-separated list of kinds, or 'all'.
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
-    /// All namespaces.
+    /// List resources in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Only objects with these labels.
+    /// Label selector, such as app=web.
     #[arg(short = 'l', long)]
     selector: Option<String>,
-    /// Only objects with these fields.
+    /// Field selector, such as status.phase=Running.
     #[arg(long)]
     field_selector: Option<String>,
-    /// Go on showing changes.
+    /// Watch for changes after listing.
     #[arg(short = 'w', long)]
     watch: bool,
-    /// wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=TITLE:PATH,…
+    /// Output format: wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=TITLE:PATH,….
     #[arg(short = 'o', long, value_name = "FORMAT", value_parser = Shape::parse)]
     output: Option<Shape>,
-    /// Rows alone.
+    /// Do not print column headers.
     #[arg(long)]
     no_headers: bool,
-    /// In the order of what stands there, for example .metadata.creationTimestamp
+    /// Sort by a JSONPath expression, such as .metadata.creationTimestamp.
     #[arg(long, value_name = "PATH", value_parser = Path::parse)]
     sort_by: Option<Path>,
-    /// With a column of all labels.
+    /// Show all labels in the last column.
     #[arg(long)]
     show_labels: bool,
-    /// With a column for each of these labels.
+    /// Show each of these labels as a column.
     #[arg(short = 'L', long, value_name = "LABEL", value_delimiter = ',')]
     label_columns: Vec<String>,
-    /// Do not mind objects that are not there.
+    /// Do not fail if a resource does not exist.
     #[arg(long)]
     ignore_not_found: bool,
 }
@@ -60,7 +58,7 @@ impl Get {
         if self.watch {
             return match wanted.as_slice() {
                 [(kind, names)] if names.len() < 2 => self.follow(client, kind, names.first()).await,
-                _ => Err(CommandError::Usage("-w follows one kind, and all of it or one object".into())),
+                _ => Err(CommandError::Usage("-w can only watch a single kind or a single object".into())),
             };
         }
         let mut failures = Vec::new();
@@ -226,7 +224,9 @@ impl Get {
             None => (false, None),
             Some(Shape::Plain(Format::Wide)) => (true, None),
             Some(Shape::Plain(format)) => (false, Some(format)),
-            Some(_) => return Err(CommandError::Usage("-w shows tables, json, yaml and names".into())),
+            Some(_) => {
+                return Err(CommandError::Usage("-w supports only table, json, yaml and name output".into()));
+            }
         };
         let table = client.table(&format!("{}{}", kind.path(namespace), self.query(&only))).await?;
         if let Some(name) = name
@@ -265,7 +265,7 @@ impl Get {
             };
             let mut object = event["object"].clone();
             if event["type"] == "ERROR" {
-                let why = object["message"].as_str().unwrap_or("the watch ended");
+                let why = object["message"].as_str().unwrap_or("the watch was closed");
                 return Err(CommandError::Usage(why.into()));
             }
             let places = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];
@@ -345,10 +345,10 @@ fn document(object: &Value, format: Format) -> String {
 pub struct Events {
     #[command(flatten)]
     scope: Scope,
-    /// All namespaces.
+    /// List events in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Only of this object: KIND/NAME.
+    /// Show only the events of this resource: KIND/NAME.
     #[arg(long = "for")]
     of: Option<String>,
 }

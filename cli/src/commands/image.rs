@@ -1,4 +1,4 @@
-//! `skein image`: the cluster's images.
+//! `skein image`: the subcommands that manage images.
 
 use clap::Subcommand;
 use serde_json::Value;
@@ -9,17 +9,17 @@ use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
 pub enum Image {
-    /// Build an image of a Dockerfile.
+    /// Build an image from a Dockerfile.
     Build(Box<super::build::Build>),
-    /// Load images from an archive; they are known to all machines afterwards.
+    /// Load images into the cluster from a tar archive.
     Load(images::Load),
-    /// Write images into an archive.
+    /// Save images to a tar archive.
     Save(images::Save),
-    /// Get images from their registries.
+    /// Pull images from a registry.
     Pull(images::Pull),
-    /// Give an image to the registry that its name names.
+    /// Push an image to a registry.
     Push(images::Push),
-    /// Give an image a further name.
+    /// Add a tag to an image.
     Tag(images::Tag),
     /// List images.
     #[command(alias = "list")]
@@ -29,14 +29,14 @@ pub enum Image {
         #[command(flatten)]
         images: images::Images,
     },
-    /// Show how an image was made.
+    /// Show the history of an image.
     History(images::History),
-    /// Show all that is known of images.
+    /// Show details of images.
     Inspect(images::Inspect),
-    /// Remove images by name.
+    /// Remove images.
     #[command(alias = "remove")]
     Rm(images::Rmi),
-    /// Remove images that nothing uses.
+    /// Remove unused images.
     Prune(images::Prune),
 }
 

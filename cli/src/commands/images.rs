@@ -1,6 +1,4 @@
-//! Docker's words for images, with its output.
-//!
-//! Decides how names, ids and ages read.
+//! Docker-style image commands: `tag`, `rmi`, and the lookup and formatting that all image commands share.
 
 mod list;
 mod load;
@@ -29,25 +27,24 @@ pub use transfer::{Pull, Push};
 
 #[derive(Debug, Args)]
 pub struct Tag {
-    /// The image.
+    /// Name or ID of the source image.
     source: String,
-    /// Its further name.
+    /// New name, as NAME:TAG.
     target: String,
 }
 
 #[derive(Debug, Args)]
 pub struct Rmi {
-    /// Names or ids.
+    /// Image names or IDs.
     #[arg(required = true)]
     names: Vec<String>,
-    /// An id stands for all names of its image.
+    /// Force the removal; for an image ID, remove all of its tags.
     #[arg(short, long)]
     force: bool,
 }
 
 fn full(name: &str) -> Result<Reference, CommandError> {
-    Reference::parse(name)
-        .map_err(|why| CommandError::Usage(format!("{name:?} cannot be the name of an image: {why}")))
+    Reference::parse(name).map_err(|why| CommandError::Usage(format!("invalid image name {name:?}: {why}")))
 }
 
 impl Tag {
@@ -84,7 +81,7 @@ pub async fn ready(client: &Client, name: &str, when: &str) -> Result<String, Co
         _ if is_there => return Ok(name.into()),
         "never" => {
             return Err(CommandError::Usage(format!(
-                "the cluster has no image {name}: 'skein pull {name}' gets it"
+                "the cluster has no image {name}: pull it with 'skein pull {name}'"
             )));
         }
         _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
@@ -97,7 +94,7 @@ fn missing(error: ClientError) -> CommandError {
     let said = error.to_string();
     match said.split('"').nth(1).filter(|_| error.code() == Some(404)) {
         Some(name) => CommandError::Usage(format!(
-            "image {name:?} not found: 'skein images' lists those that there are, 'skein pull' and 'skein load' bring more"
+            "image {name:?} not found: list images with 'skein images', or add it with 'skein pull' or 'skein load'"
         )),
         None => error.into(),
     }
@@ -150,7 +147,7 @@ impl Rmi {
                 let users = users(&pods, reference);
                 if !users.is_empty() {
                     output::warn(&format!(
-                        "{} use {name}: they go on, and where they start anew the image has to be pulled or loaded again",
+                        "{} use {name}: they keep running, but the image must be pulled or loaded again before they can be recreated",
                         users.join(", ")
                     ));
                 }

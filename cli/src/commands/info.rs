@@ -1,6 +1,6 @@
-//! `skein info`: the sums of the cluster, above its status.
+//! `skein info`: prints cluster totals, followed by the cluster status.
 //!
-//! Decides what is counted: containers of all namespaces, and each image once, however many names it has.
+//! Counts containers in all namespaces, and each image once regardless of its number of tags.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,8 @@ pub async fn run(client: &Client) -> Result<(), CommandError> {
     let running = statuses.filter(|status| status["state"]["running"].is_object()).count();
     let digests: BTreeSet<_> = images.iter().map(|image| image["spec"]["digest"].as_str()).collect();
     println!("skein:     {} (Kubernetes API {})", env!("CARGO_PKG_VERSION"), api::KUBERNETES_VERSION);
-    println!(
-        "Machines:  {}, with {cpus} processors and {} of memory",
-        nodes.len(),
-        api::tables::bytes(memory)
-    );
-    println!("Pods:      {}; {running} of their {containers} containers run", pods.len());
+    println!("Machines:  {}, with {cpus} CPUs and {} of memory", nodes.len(), api::tables::bytes(memory));
+    println!("Pods:      {}; {running} of their {containers} containers running", pods.len());
     println!("Images:    {}", digests.len());
     cluster::status(client, &Output { format: None }).await
 }

@@ -1,6 +1,6 @@
-//! kubectl's JSONPath: text with `{.path}`, `{"literal"}` and `{range .items[*]}…{end}` in it.
+//! kubectl's JSONPath templates: text with `{.path}`, `{"literal"}` and `{range .items[*]}…{end}`.
 //!
-//! Decides how kubectl's way of writing a path becomes RFC 9535's, which a library reads.
+//! Translates kubectl's path syntax to RFC 9535, which a library evaluates.
 
 use serde_json::Value;
 use serde_json_path::JsonPath;
@@ -26,10 +26,10 @@ impl Path {
         let bare = bare.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(bare);
         let wrong = |why: &dyn std::fmt::Display| {
             format!(
-                "{text:?} is not a path ({why}): write for example .metadata.name or .spec.containers[*].image"
+                "invalid JSONPath {text:?} ({why}): use a path such as .metadata.name or .spec.containers[*].image"
             )
         };
-        let query = query(bare).ok_or_else(|| wrong(&"a bracket or quote is open"))?;
+        let query = query(bare).ok_or_else(|| wrong(&"unclosed bracket or quote"))?;
         JsonPath::parse(&query).map(Path).map_err(|error| wrong(&error))
     }
 
@@ -221,8 +221,8 @@ mod tests {
             ("{.a", "has no '}'"),
             ("{range .a}x", "has no {end}"),
             ("x{end}", "has no {range"),
-            ("{.a[}", "is open"),
-            ("{.a[?]}", "is not a path"),
+            ("{.a[}", "unclosed bracket"),
+            ("{.a[?]}", "invalid JSONPath"),
         ] {
             let said = Template::parse(template).unwrap_err();
             assert!(said.contains(words), "{said}");

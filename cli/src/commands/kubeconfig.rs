@@ -1,6 +1,6 @@
-//! `skein kubeconfig`: the administrator's access for kubectl.
+//! `skein kubeconfig`: prints administrator credentials for kubectl, or merges them into a kubeconfig.
 //!
-//! Decides what becomes of a file that has other clusters in it: they stay, and none is replaced by another of its name.
+//! Merging preserves other clusters, and never overwrites a different cluster of the same name.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ const CERTIFICATE: &str = "certificate-authority-data";
 
 #[derive(Debug, Args)]
 pub struct Kubeconfig {
-    /// Add it to ~/.kube/config, or to the file that KUBECONFIG names, for kubectl to use from now on.
+    /// Merge into ~/.kube/config, or the file in KUBECONFIG, and make it the current context.
     #[arg(long)]
     merge: bool,
-    /// What the cluster is called there.
+    /// Name of the cluster and context in the kubeconfig.
     #[arg(long, default_value = "skein")]
     name: String,
 }
@@ -33,7 +33,7 @@ impl Kubeconfig {
         }
         let path = place().ok_or_else(|| {
             CommandError::Usage(
-                "HOME is not set: name the file in KUBECONFIG, for example KUBECONFIG=./kubeconfig".into(),
+                "HOME is not set: specify the file in KUBECONFIG, for example KUBECONFIG=./kubeconfig".into(),
             )
         })?;
         let refused = |why: String| CommandError::Usage(format!("{}: {why}", path.display()));
@@ -45,7 +45,7 @@ impl Kubeconfig {
         let merged = merge(old, new).map_err(refused)?;
         write(&path, &output::yaml(&merged))
             .map_err(|cause| CommandError::File { path: path.clone(), cause })?;
-        println!("{} has the context \"{}\" now, and kubectl uses it.", path.display(), self.name);
+        println!("Updated {}: the current context is now \"{}\".", path.display(), self.name);
         Ok(())
     }
 }
@@ -80,8 +80,8 @@ fn read(text: &str) -> Result<Value, String> {
         Some(Ok((_, document))) if document.value.is_object() || document.value.is_null() => {
             Ok(document.value)
         }
-        Some(Ok(_)) => Err("this is no kubeconfig: move it away first".into()),
-        Some(Err(error)) => Err(format!("this cannot be read, and stays as it is: {error}")),
+        Some(Ok(_)) => Err("not a kubeconfig file: move or rename it first".into()),
+        Some(Err(error)) => Err(format!("cannot parse the file, so it was not changed: {error}")),
     }
 }
 
@@ -94,7 +94,9 @@ fn merge(old: Value, new: Value) -> Result<Value, String> {
         && other["cluster"][CERTIFICATE] != ours["cluster"][CERTIFICATE]
     {
         let name = ours["name"].as_str().unwrap_or("");
-        return Err(format!("\"{name}\" is another cluster there: give this one a name with --name"));
+        return Err(format!(
+            "\"{name}\" already refers to another cluster: choose a different name with --name"
+        ));
     }
     for list in ["clusters", "users", "contexts"] {
         let mut all = fields.get(list).and_then(Value::as_array).cloned().unwrap_or_default();

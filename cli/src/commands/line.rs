@@ -1,13 +1,13 @@
-//! The line as it was typed.
+//! Parses the command line.
 //!
-//! Decides where `-n` and `-A` may stand, and what is said of a line that is no command.
+//! Accepts `-n` and `-A` before the command, and suggests alternatives for unknown commands.
 
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, CommandFactory, FromArgMatches};
+use clap::{Command, FromArgMatches};
 
-use super::{Skein, answers};
+use super::{Skein, answers, help};
 
 /// Not a command.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub enum Refused {
 
 /// Reads the arguments behind the program's name.
 pub fn parse(arguments: Vec<OsString>) -> Result<Skein, Refused> {
-    let command = Skein::command();
+    let command = help::command();
     let (arguments, words) = arranged(arguments, &command);
     let name = OsString::from("skein");
     let parsed = command.clone().try_get_matches_from(std::iter::once(name).chain(arguments));

@@ -1,6 +1,4 @@
-//! `skein logs`.
-//!
-//! Decides whose output is shown, and when it has ended.
+//! `skein logs`: selects containers, and prints or follows their logs.
 
 use std::time::Duration;
 
@@ -21,39 +19,39 @@ const FEW: i64 = 10;
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// The pod, or KIND/NAME of what makes pods.
+    /// Pod or container name, or a workload as KIND/NAME.
     #[arg(required_unless_present = "selector", conflicts_with = "selector")]
     pod: Option<String>,
-    /// All pods with these labels.
+    /// Show the logs of all pods that match this label selector.
     #[arg(short = 'l', long)]
     selector: Option<String>,
     #[command(flatten)]
     scope: Scope,
-    /// Which container, where the pod has several.
+    /// Container name, if the pod has several containers.
     #[arg(short = 'c', long)]
     container: Option<String>,
-    /// Of all containers.
+    /// Show the logs of all containers in the pod.
     #[arg(long, conflicts_with = "container")]
     all_containers: bool,
-    /// The pod and container before each line.
+    /// Prefix each line with the pod and container name.
     #[arg(long)]
     prefix: bool,
-    /// Go on as output comes.
+    /// Follow the log output.
     #[arg(short = 'f', long)]
     follow: bool,
-    /// The container's run before this one.
+    /// Show the logs of the container's previous run.
     #[arg(short = 'p', long)]
     previous: bool,
-    /// Only the last lines; -1 for all.
+    /// Number of lines to show from the end; -1 shows all.
     #[arg(long, allow_negative_numbers = true)]
     tail: Option<i64>,
-    /// Only what is newer, for example 5m.
+    /// Show only logs newer than this duration, such as 5m.
     #[arg(long, value_name = "TIME", value_parser = seconds, conflicts_with = "since_time")]
     since: Option<u64>,
-    /// Only what came after this time, for example 2026-01-31T10:00:00Z.
+    /// Show only logs after this time, such as 2026-01-31T10:00:00Z.
     #[arg(long, value_name = "TIME")]
     since_time: Option<jiff::Timestamp>,
-    /// A time before each line.
+    /// Prefix each line with a timestamp.
     #[arg(short = 't', long)]
     timestamps: bool,
 }
@@ -88,7 +86,7 @@ impl Logs {
             tokio::time::sleep(PAUSE).await;
         }
         Err(CommandError::Usage(format!(
-            "the log broke off, and {container} runs on: the agent of its machine has ended or cannot be reached"
+            "the log stream was interrupted while {container} is still running: the agent on its node stopped or is unreachable"
         )))
     }
 
@@ -116,7 +114,7 @@ impl Logs {
                 let path = format!("{}?labelSelector={}", kind.path(Some(namespace)), escape(selector));
                 let found = client.get(&path).await?["items"].as_array().cloned().unwrap_or_default();
                 if found.is_empty() {
-                    let why = format!("no pod has the labels {selector} in the namespace {namespace}");
+                    let why = format!("no pods match the selector {selector} in namespace {namespace}");
                     return Err(CommandError::Usage(why));
                 }
                 found

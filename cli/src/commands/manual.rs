@@ -1,16 +1,14 @@
-//! What `man` wants to know of the commands.
-//!
-//! Decides nothing: the pages are made of the commands themselves.
+//! `skein man`: generates man pages from the command definitions.
 
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 
-use super::{CommandError, Skein};
+use super::{CommandError, help};
 
 #[derive(Debug, Args)]
 pub struct Man {
-    /// Where 'man' looks, for example /usr/local/share/man/man1
+    /// Output directory, such as /usr/local/share/man/man1.
     directory: PathBuf,
 }
 
@@ -18,8 +16,8 @@ impl Man {
     pub fn run(self) -> Result<(), CommandError> {
         let failed = |cause| CommandError::File { path: self.directory.clone(), cause };
         std::fs::create_dir_all(&self.directory).map_err(failed)?;
-        clap_mangen::generate_to(Skein::command(), &self.directory).map_err(failed)?;
-        println!("The pages are in {}: 'man skein', 'man skein-get'.", self.directory.display());
+        clap_mangen::generate_to(help::command(), &self.directory).map_err(failed)?;
+        println!("Man pages written to {}. Try 'man skein' or 'man skein-get'.", self.directory.display());
         Ok(())
     }
 }
@@ -32,7 +30,7 @@ mod tests {
     fn every_command_has_its_page() {
         let directory = tempfile::tempdir().unwrap();
         Man { directory: directory.path().join("man1") }.run().unwrap();
-        for command in Skein::command().get_subcommands() {
+        for command in help::command().get_subcommands() {
             let name = command.get_name();
             assert!(directory.path().join(format!("man1/skein-{name}.1")).is_file(), "{name}");
         }

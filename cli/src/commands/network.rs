@@ -1,6 +1,6 @@
-//! `skein network`: docker's words for the cluster's networks, and the check of every machine's kernel.
+//! `skein network`: Docker-style commands for networks, and a check of every node's kernel network state.
 //!
-//! Decides how a network looks in docker's form. Ranges are the agent's to choose.
+//! Formats networks as Docker does. The agent allocates their subnets.
 
 use std::process::ExitCode;
 
@@ -17,62 +17,64 @@ use crate::output;
 
 #[derive(Debug, Subcommand)]
 pub enum Network {
-    /// Make a network over all machines. Its containers know each other by name, and no others.
-    #[command(after_help = "Example: skein network create shop")]
+    /// Create an isolated network that spans all nodes. Its containers resolve each other by name.
     Create(Create),
     /// List networks.
     #[command(visible_alias = "list")]
     Ls {
-        /// Ids alone.
+        /// Print only IDs.
         #[arg(short, long)]
         quiet: bool,
-        /// name=PART or label=KEY=VALUE
+        /// Filter by name=SUBSTRING or label=KEY=VALUE.
         #[arg(short, long)]
         filter: Vec<String>,
-        /// For example '{{.Name}}'.
+        /// Format the output with a Go template, such as '{{.Name}}'.
         #[arg(long)]
         format: Option<String>,
     },
-    /// Show networks with their containers.
+    /// Show details of networks and their containers.
     Inspect {
+        /// Network names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// For example '{{json .Containers}}'.
+        /// Format the output with a Go template, such as '{{json .Containers}}'.
         #[arg(short, long)]
         format: Option<String>,
     },
-    /// Remove networks that nothing is in.
+    /// Remove networks that are not in use.
     #[command(visible_alias = "remove")]
     Rm {
+        /// Network names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// One that is not there is no error.
+        /// Do not fail if a network does not exist.
         #[arg(short, long)]
         force: bool,
     },
-    /// Remove all networks that nothing is in.
+    /// Remove all unused networks.
     Prune {
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(short, long)]
         force: bool,
     },
-    /// Compare every machine's kernel with the cluster's state, and name each difference.
+    /// Compare each node's kernel network configuration with the cluster state, and report differences.
     Check,
 }
 
 #[derive(Debug, Args)]
 pub struct Create {
+    /// Network name.
     name: String,
-    /// Its addresses, for example 10.50.0.0/16; else a free range is picked.
+    /// Subnet in CIDR notation, such as 10.50.0.0/16 [default: a free range].
     #[arg(long)]
     subnet: Option<String>,
-    /// Its VXLAN id; else a free one is picked.
+    /// VXLAN network identifier [default: a free one].
     #[arg(long)]
     vni: Option<u32>,
-    /// KEY=VALUE
+    /// Set a label: KEY=VALUE.
     #[arg(long)]
     label: Vec<String>,
-    /// Both mean the same here: every network spans all machines.
+    /// Network driver; both values create a network that spans all nodes.
     #[arg(short, long, value_parser = ["overlay", "bridge"])]
     driver: Option<String>,
     #[arg(long, hide = true)]
@@ -108,7 +110,7 @@ impl Network {
                 return Ok(code);
             }
             Network::Prune { force } => {
-                if force || output::is_confirmed("This will remove all networks that nothing is in.")? {
+                if force || output::is_confirmed("This will remove all unused networks.")? {
                     prune(client).await?;
                 }
             }
@@ -131,7 +133,7 @@ impl Create {
         if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
             let (machines, each) = (range.machines(), (1 << (32 - range.block_size)) - 3);
             output::warn(&format!(
-                "{} has room for {machines} machines with {each} containers each",
+                "{} has addresses for {machines} nodes with {each} containers each",
                 range.cidr
             ));
         }
@@ -157,8 +159,9 @@ pub async fn place(
         None | Some("host") => return Ok(()),
         Some("bridge" | DEFAULT) => json!(DEFAULT),
         Some(word) if word == "none" || word.starts_with("container:") => {
-            let instead = "'skein network create NAME' makes a network that other containers cannot reach";
-            return Err(CommandError::Usage(format!("there is no --network {word} here: {instead}")));
+            let instead =
+                "'skein network create NAME' creates a network that is isolated from other containers";
+            return Err(CommandError::Usage(format!("--network {word} is not supported: {instead}")));
         }
         Some(word) => json!(find(&words::all(client, "networks").await?, word)?.name()),
     };
@@ -170,7 +173,7 @@ fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, CommandError> {
     let by_id = || all.iter().find(|network| word.len() >= 12 && pods::id(&network.0).starts_with(word));
     all.iter().find(|network| network.name() == word).or_else(by_id).ok_or_else(|| {
         CommandError::Usage(format!(
-            "network {word} not found: 'skein network ls' lists them, 'skein network create {word}' makes it"
+            "network {word} not found: list networks with 'skein network ls', or create it with 'skein network create {word}'"
         ))
     })
 }
@@ -182,7 +185,7 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
             ["name", part] => all.retain(|network| format!("^{}$", network.name()).contains(part)),
             ["label", key] => all.retain(|network| network.label(key).is_some()),
             ["label", key, value] => all.retain(|network| network.label(key) == Some(value)),
-            _ => return Err(CommandError::Usage(format!("--filter {filter:?}: name and label are known"))),
+            _ => return Err(CommandError::Usage(format!("invalid --filter {filter:?}: use name or label"))),
         }
     }
     let rows = all.iter().map(|network| {
@@ -241,7 +244,7 @@ async fn check(client: &Client) -> Result<ExitCode, CommandError> {
         let machine = Object(machine.clone());
         let (name, differences) = (machine.text("/name"), machine.list("/differences"));
         match differences.is_empty() {
-            true => println!("{name}: as it should be"),
+            true => println!("{name}: matches the cluster state"),
             false => code = ExitCode::FAILURE,
         }
         differences.iter().filter_map(Value::as_str).for_each(|difference| println!("{name}: {difference}"));

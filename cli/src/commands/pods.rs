@@ -1,4 +1,4 @@
-//! Which pod is meant, and which of its containers.
+//! Resolves a command's argument to a pod and one of its containers.
 
 use serde_json::Value;
 
@@ -102,7 +102,7 @@ pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value
     match (matching.next(), matching.next()) {
         (Some(pod), None) => Ok(pod.clone()),
         (Some(_), Some(_)) => {
-            Err(CommandError::Usage(format!("several containers have an id that begins with {word}")))
+            Err(CommandError::Usage(format!("ambiguous ID prefix {word}: it matches several containers")))
         }
         (None, _) => {
             let message =

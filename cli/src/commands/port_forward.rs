@@ -1,4 +1,4 @@
-//! `skein port-forward`: ports of this machine that lead to a pod's own loopback.
+//! `skein port-forward`: forwards local ports to a pod's loopback interface.
 
 use std::net::IpAddr;
 
@@ -11,14 +11,14 @@ use crate::client::{Client, escape, start};
 
 #[derive(Debug, Args)]
 pub struct PortForward {
-    /// The pod, or KIND/NAME of what makes pods or leads to them.
+    /// Pod name, or a workload or Service as KIND/NAME.
     pod: String,
     #[command(flatten)]
     scope: Scope,
-    /// Address to listen at.
+    /// Local address to listen on.
     #[arg(long, default_value = "127.0.0.1")]
     address: IpAddr,
-    /// LOCAL:REMOTE, or one number for both; ':REMOTE' takes any free port here.
+    /// LOCAL:REMOTE, or one number for both; ':REMOTE' picks a free local port.
     #[arg(required = true)]
     ports: Vec<String>,
 }
@@ -30,7 +30,7 @@ impl PortForward {
         let document = client.get(&words::path(words::kind("pods")?, namespace, &pod)).await?;
         let phase = document["status"]["phase"].as_str().unwrap_or("Unknown");
         if phase != "Running" {
-            let text = format!("pod {pod} is not running but {phase}: 'skein describe pod {pod}' says why");
+            let text = format!("pod {pod} is not running (phase {phase}): see 'skein describe pod {pod}'");
             return Err(CommandError::Usage(text));
         }
         let service = match self.pod.split_once('/') {
@@ -41,17 +41,18 @@ impl PortForward {
         };
         for wish in &self.ports {
             let (local, remote) = wish.split_once(':').unwrap_or((wish, wish));
-            let remote = port_of(&document, service.as_ref(), remote)
-                .ok_or_else(|| CommandError::Usage(format!("{wish}: {remote} is no port of {}", self.pod)))?;
+            let remote = port_of(&document, service.as_ref(), remote).ok_or_else(|| {
+                CommandError::Usage(format!("{wish}: {remote} is not a port of {}", self.pod))
+            })?;
             let local = match local {
                 "" => 0,
                 text if text == wish => remote.asked,
-                text => {
-                    text.parse().map_err(|_| CommandError::Usage(format!("{wish}: {text} is no port")))?
-                }
+                text => text
+                    .parse()
+                    .map_err(|_| CommandError::Usage(format!("{wish}: {text} is not a valid port")))?,
             };
             let listener = TcpListener::bind((self.address, local)).await.map_err(|error| {
-                CommandError::Usage(format!("cannot listen at {}:{local}: {error}", self.address))
+                CommandError::Usage(format!("cannot listen on {}:{local}: {error}", self.address))
             })?;
             println!("Forwarding from {} -> {}", listener.local_addr()?, remote.port);
             let path =

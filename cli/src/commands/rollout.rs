@@ -1,6 +1,6 @@
-//! `skein scale` and `skein rollout`: how workloads change, and how they go back.
+//! `skein scale` and `skein rollout`: scale, pause, resume, restart and roll back workloads.
 //!
-//! Decides what is asked of the agent; how far a rollout is and what there is to go back to is decided in the modules below.
+//! This module makes the requests; the submodules compute rollout progress and revision history.
 
 mod progress;
 mod versions;
@@ -26,12 +26,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Scale {
-    /// KIND/NAME, KIND NAME, or the name alone.
+    /// The resource: KIND NAME, KIND/NAME or NAME.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
-    /// How many.
+    /// Desired number of replicas.
     #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
     replicas: i32,
 }
@@ -40,7 +40,8 @@ impl Scale {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let scalable = |kind: &Kind| kind.subresources.contains(&"scale");
         for (kind, name) in things::resolve(client, &self.scope.namespace, &self.words, scalable).await? {
-            let name = name.ok_or_else(|| CommandError::Usage("name what to scale: KIND/NAME".into()))?;
+            let name =
+                name.ok_or_else(|| CommandError::Usage("specify the workload to scale: KIND/NAME".into()))?;
             let path = format!("{}/scale", words::path(kind, &self.scope.namespace, &name));
             let body = json!({"spec": {"replicas": self.replicas}}).to_string();
             client.ask(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes()).await?;
@@ -52,7 +53,7 @@ impl Scale {
 
 #[derive(Debug, Args)]
 pub struct Target {
-    /// KIND/NAME, KIND NAME or the name alone: a deployment, statefulset or daemonset.
+    /// The deployment, statefulset or daemonset: KIND/NAME, KIND NAME or NAME.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
@@ -61,35 +62,35 @@ pub struct Target {
 
 #[derive(Debug, Subcommand)]
 pub enum Rollout {
-    /// Wait until a workload has rolled out.
+    /// Wait for a rollout to finish.
     Status {
         #[command(flatten)]
         target: Target,
-        /// Give up after so many seconds; 0 waits for ever.
+        /// Seconds to wait before giving up; 0 waits forever.
         #[arg(long, default_value = "0", value_parser = seconds)]
         timeout: u64,
     },
-    /// Show the versions that a workload can go back to.
+    /// List the revisions of a workload.
     History {
         #[command(flatten)]
         target: Target,
-        /// Show the pod template of this one.
+        /// Show the pod template of this revision.
         #[arg(long)]
         revision: Option<i64>,
     },
-    /// Go back to an earlier version.
+    /// Roll back to an earlier revision.
     Undo {
         #[command(flatten)]
         target: Target,
-        /// Which one; 0 is the one before.
+        /// Revision to roll back to; 0 means the previous one.
         #[arg(long, default_value_t = 0)]
         to_revision: i64,
     },
-    /// Hold back changes of a deployment's pods until it is resumed.
+    /// Pause the rollout of a Deployment.
     Pause(Target),
-    /// Roll out what a pause has held back.
+    /// Resume a paused Deployment.
     Resume(Target),
-    /// Replace all pods of a workload, as its strategy has it.
+    /// Replace all pods of a workload, following its update strategy.
     Restart(Target),
 }
 
@@ -124,7 +125,7 @@ impl Workload {
     async fn undo(&self, client: &Client, to: i64) -> Result<(), CommandError> {
         if self.is_paused() {
             let resume = format!("skein rollout resume {}", self.title());
-            let why = format!("{} is paused: '{resume}' first, then go back", self.title());
+            let why = format!("{} is paused: run '{resume}' before rolling back", self.title());
             return Err(CommandError::Usage(why));
         }
         let versions = self.versions(client).await?;
@@ -164,7 +165,7 @@ impl Workload {
             return Err(CommandError::Usage(format!("only deployments can be {done}")));
         }
         if self.is_paused() == paused {
-            let why = if paused { "is paused already" } else { "is not paused" };
+            let why = if paused { "is already paused" } else { "is not paused" };
             return Err(CommandError::Usage(format!("{} {why}", self.title())));
         }
         self.patch(client, "merge-patch", &json!({"spec": {"paused": paused}})).await?;
@@ -174,7 +175,7 @@ impl Workload {
 
     async fn restart(&self, client: &Client) -> Result<(), CommandError> {
         if self.is_paused() {
-            let why = format!("{} is paused: 'skein rollout resume' it first", self.title());
+            let why = format!("{} is paused: resume it with 'skein rollout resume' first", self.title());
             return Err(CommandError::Usage(why));
         }
         let now = rfc3339(::agent::clock::wall());
@@ -243,8 +244,10 @@ impl Target {
         let rolls_out = |kind: &Kind| matches!(kind.kind, "Deployment" | "StatefulSet" | "DaemonSet");
         for (kind, name) in things::resolve(client, &self.scope.namespace, &self.words, rolls_out).await? {
             if !rolls_out(kind) {
-                let why =
-                    format!("{} do not roll out; deployments, statefulsets and daemonsets do", kind.plural);
+                let why = format!(
+                    "{} do not support rollouts; only deployments, statefulsets and daemonsets do",
+                    kind.plural
+                );
                 return Err(CommandError::Usage(why));
             }
             let objects = match name {
@@ -257,9 +260,10 @@ impl Target {
             found.extend(objects.into_iter().map(|object| Workload { kind, object: Object(object) }));
         }
         match found.is_empty() {
-            true => {
-                Err(CommandError::Usage(format!("there is none in the namespace {}", self.scope.namespace)))
-            }
+            true => Err(CommandError::Usage(format!(
+                "no matching resources found in namespace {}",
+                self.scope.namespace
+            ))),
             false => Ok(found),
         }
     }
@@ -280,7 +284,7 @@ impl Rollout {
                     let late = |_| {
                         let (kind, name) = (workload.kind.singular, workload.object.name());
                         CommandError::Usage(format!(
-                            "not rolled out within {timeout} s; 'skein describe {kind} {name}' says why"
+                            "the rollout did not finish within {timeout} s: see 'skein describe {kind} {name}'"
                         ))
                     };
                     let followed =

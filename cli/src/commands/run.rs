@@ -1,6 +1,6 @@
-//! `skein run`: a container as with docker, which is a pod underneath.
+//! `skein run`: runs a Docker-style container as a pod.
 //!
-//! Decides what is shown until it runs, and which code the command ends with: the container's, or 125 where there is none.
+//! Reports progress until the container starts. Exits with the container's exit code, or with 125 if it could not run.
 
 mod machine;
 mod mounts;
@@ -35,123 +35,123 @@ const SUFFIX: usize = 5;
 #[derive(Debug, Clone, Default, Args)]
 #[command(disable_help_flag = true, arg = clap::Arg::new("help").long("help").help("Print help").action(clap::ArgAction::Help))]
 pub struct Run {
-    /// Its name; else one is made of the image's.
+    /// Container name [default: generated from the image name].
     #[arg(long)]
     name: Option<String>,
-    /// Print the id and leave it running.
+    /// Run in the background and print the container ID.
     #[arg(short, long)]
     detach: bool,
-    /// Standard input goes to the container.
+    /// Pass standard input to the container.
     #[arg(short, long)]
     interactive: bool,
-    /// With a terminal.
+    /// Allocate a pseudo-terminal.
     #[arg(short, long)]
     tty: bool,
-    /// Remove it once it has ended.
+    /// Remove the container when it exits.
     #[arg(long)]
     rm: bool,
-    /// NAME=VALUE, or NAME for the value that it has here.
+    /// Set an environment variable: NAME=VALUE, or NAME to take the value from your environment.
     #[arg(short, long, value_name = "VARIABLE")]
     env: Vec<String>,
-    /// A file of such lines.
+    /// Read environment variables from a file of NAME=VALUE lines.
     #[arg(long, value_name = "FILE")]
     env_file: Vec<String>,
     #[arg(
-        help = "[ADDRESS:]PORT:CONTAINER_PORT[/udp]: the machine's port leads to the container's",
+        help = "Publish a container port on the node: [ADDRESS:]PORT:CONTAINER_PORT[/udp]",
         short,
         long,
         value_name = "PORTS"
     )]
     publish: Vec<String>,
-    /// A free port of the machine for each port that the image names.
+    /// Publish every port that the image exposes on a free port of the node.
     #[arg(short = 'P', long)]
     publish_all: bool,
     #[arg(
-        help = "SOURCE:PATH[:ro], where the source is a host path or a volume's name; PATH alone creates an anonymous volume",
+        help = "Mount a host path or named volume: SOURCE:PATH[:ro]; PATH alone creates an anonymous volume",
         short,
         long,
         value_name = "VOLUME"
     )]
     volume: Vec<String>,
     #[arg(
-        help = "type=bind|volume|tmpfs,source=…,target=…[,readonly][,volume-subpath=…][,tmpfs-size=…]",
+        help = "Attach a mount: type=bind|volume|tmpfs,source=…,target=…[,readonly][,volume-subpath=…][,tmpfs-size=…]",
         long
     )]
     mount: Vec<String>,
-    #[arg(
-        help = "A directory in memory: PATH[:size=64m,mode=1770,uid=1000,noexec]",
-        long,
-        value_name = "PATH"
-    )]
+    #[arg(help = "Mount a tmpfs: PATH[:size=64m,mode=1770,uid=1000,noexec]", long, value_name = "PATH")]
     tmpfs: Vec<String>,
-    /// no, on-failure, on-failure:TRIES, always or unless-stopped.
+    /// Restart policy: no, on-failure, on-failure:RETRIES, always or unless-stopped.
     #[arg(long, default_value = "no", value_name = "POLICY")]
     restart: String,
-    /// Start it on another machine when its own dies.
+    /// Recreate the container on another node if its node fails.
     #[arg(long)]
     reschedule: bool,
-    /// The machine, or 'any'; else it is this one.
+    /// Node to run on, or 'any' to let the scheduler choose [default: this node].
     #[arg(long)]
     node: Option<String>,
-    /// Processors, for example 1.5.
+    /// CPU limit, such as 1.5.
     #[arg(long, value_name = "NUMBER")]
     cpus: Option<String>,
-    /// For example 512m or 2g.
+    /// Memory limit, such as 512m or 2g.
     #[arg(short, long, value_name = "SIZE")]
     memory: Option<String>,
-    #[arg(help = "USER[:GROUP], by name or number", short, long)]
+    #[arg(help = "User to run as: USER[:GROUP], by name or ID", short, long)]
     user: Option<String>,
-    /// Where the command begins.
+    /// Working directory inside the container.
     #[arg(short, long, value_name = "PATH")]
     workdir: Option<String>,
-    /// In place of the image's.
+    /// Override the image's entrypoint.
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
-    /// What it calls itself.
+    /// Hostname of the container.
     #[arg(short, long)]
     hostname: Option<String>,
+    /// Set a label on the container: KEY=VALUE.
     #[arg(short, long)]
     label: Vec<String>,
+    /// Add Linux capabilities.
     #[arg(long, value_name = "CAPABILITY", value_delimiter = ',')]
     cap_add: Vec<String>,
+    /// Drop Linux capabilities.
     #[arg(long, value_name = "CAPABILITY", value_delimiter = ',')]
     cap_drop: Vec<String>,
-    /// All capabilities.
+    /// Grant all capabilities, allow access to all devices, and make /sys writable.
     #[arg(long)]
     privileged: bool,
-    /// no-new-privileges or seccomp=unconfined.
+    /// Security option: no-new-privileges or seccomp=unconfined.
     #[arg(long, value_name = "OPTION")]
     security_opt: Vec<String>,
-    /// The image's files cannot be written.
+    /// Mount the container's root file system read-only.
     #[arg(long)]
     read_only: bool,
-    /// A first process that reaps others.
+    /// Run an init process as PID 1 that reaps zombie processes.
     #[arg(long)]
     init: bool,
-    /// A further name in its network; several containers may share one.
+    /// Additional DNS name in the container's network; several containers can share one.
     #[arg(long, alias = "net-alias", value_name = "NAME")]
     network_alias: Vec<String>,
-    /// One of 'skein network ls', or 'host' for the machine's own.
+    /// Network to connect to (see 'skein network ls'), or 'host' for the node's network.
     #[arg(long, visible_alias = "net")]
     network: Option<String>,
-    /// 'host' for the machine's processes.
+    /// PID namespace: 'host' shares the node's.
     #[arg(long)]
     pid: Option<String>,
-    /// NAME:ADDRESS
+    /// Add an entry to /etc/hosts: NAME:ADDRESS.
     #[arg(long, value_name = "HOST")]
     add_host: Vec<String>,
+    /// DNS server for the container.
     #[arg(long, value_name = "ADDRESS")]
     dns: Vec<String>,
-    /// always, missing or never.
+    /// When to pull the image: always, missing or never.
     #[arg(long, default_value = "missing", value_name = "WHEN")]
     pull: String,
-    /// Seconds between being asked to stop and being killed.
+    /// Seconds to wait after the stop signal before killing the container.
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     stop_timeout: u32,
-    /// Namespace of the pod.
+    /// Namespace of the container's pod.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
-    /// The image; then a command and its arguments, in place of the image's.
+    /// The image, optionally followed by a command and arguments that override the image's.
     #[arg(required = true, trailing_var_arg = true, num_args = 1.., value_names = ["IMAGE", "COMMAND"])]
     words: Vec<String>,
 }
@@ -227,7 +227,7 @@ impl Run {
         let made = client.ask(Method::POST, &path, "application/json", pod.to_vec()).await;
         let made = made.map_err(|error| match error.code() {
             Some(409) => CommandError::Usage(format!(
-                "the name {name:?} is in use: 'skein rm -f {name}' removes what has it, or choose another --name"
+                "the name {name:?} is in use: remove that container with 'skein rm -f {name}', or choose another --name"
             )),
             _ => error.into(),
         })?;
@@ -267,9 +267,9 @@ impl Run {
     fn check(&self) -> Result<(), CommandError> {
         let wrong = match self.words.get(1) {
             Some(word) if word == "--image" || word.starts_with("--image=") => {
-                "'run' is docker's here: 'skein run -d --name NAME IMAGE' does what kubectl's does"
+                "'skein run' takes Docker's arguments, not kubectl's: use 'skein run -d --name NAME IMAGE'"
             }
-            _ if self.rm && self.restart != "no" => "--rm and --restart contradict each other: leave one out",
+            _ if self.rm && self.restart != "no" => "--rm and --restart cannot be used together: omit one",
             _ => return exec::check_terminal(self.tty && self.interactive && !self.detach),
         };
         Err(CommandError::Usage(wrong.into()))

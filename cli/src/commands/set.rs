@@ -1,6 +1,6 @@
-//! `skein set`: images and variables of what runs.
+//! `skein set`: updates the images and environment variables of workloads.
 //!
-//! Decides which containers are meant, and that none is made by a slip.
+//! An unknown container name is an error, so that a typo cannot add a container.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -15,13 +15,13 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 
 #[derive(Debug, Subcommand)]
 pub enum Set {
-    /// Give containers another image: skein set image deployment/web c=nginx:1.27
+    /// Set container images with CONTAINER=IMAGE.
     Image(Setting),
-    /// Set variables with NAME=VALUE, remove them with NAME-.
+    /// Set environment variables with NAME=VALUE, or remove them with NAME-.
     Env {
         #[command(flatten)]
         setting: Setting,
-        /// Only of this container.
+        /// Change only this container.
         #[arg(short = 'c', long)]
         container: Option<String>,
     },
@@ -29,7 +29,7 @@ pub enum Set {
 
 #[derive(Debug, Args)]
 pub struct Setting {
-    /// KIND NAME, KIND/NAME or the name alone; then what to set.
+    /// KIND NAME, KIND/NAME or NAME, followed by the values to set.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
@@ -51,7 +51,7 @@ impl Set {
         }
         if pairs.is_empty() {
             let example = if what == "image" { "CONTAINER=IMAGE" } else { "NAME=VALUE or NAME-" };
-            return Err(CommandError::Usage(format!("say what to set: {example}")));
+            return Err(CommandError::Usage(format!("no changes specified: use {example}")));
         }
         for (kind, object) in setting.among.objects(client, &setting.scope.namespace, &typed).await? {
             let title = words::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
@@ -67,7 +67,7 @@ impl Set {
             let patch = place.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
             let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;
-            println!("{title} {}", if changed { format!("{what} updated") } else { "is so already".into() });
+            println!("{title} {}", if changed { format!("{what} updated") } else { "unchanged".into() });
         }
         Ok(())
     }
@@ -79,7 +79,7 @@ fn named<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
 
 fn missing(spec: &Value, name: &str) -> String {
     let known: Vec<&str> = LISTS.iter().flat_map(|list| named(spec, list)).collect();
-    format!("it has no container \"{name}\"; there is {}", known.join(", "))
+    format!("container \"{name}\" not found; available containers: {}", known.join(", "))
 }
 
 /// The patch of a pod's spec that gives containers their images.
@@ -101,7 +101,10 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
         }
         if !found && wanted.is_empty() {
             let known: Vec<&str> = named(spec, "containers").collect();
-            return Err(format!("it has several containers: write {}={image}", known.join("= or ")));
+            return Err(format!(
+                "it has several containers: specify one, as in {}={image}",
+                known.join("= or ")
+            ));
         }
         if !found {
             return Err(missing(spec, wanted));
@@ -145,7 +148,7 @@ mod tests {
         let set = |name: &str| images(&spec, &[(name.into(), Some("x:2".into()))]);
         assert_eq!(set("b").unwrap(), json!({"containers": [{"name": "b", "image": "x:2"}]}));
         assert_eq!(set("*").unwrap()["initContainers"], json!([{"name": "i", "image": "x:2"}]));
-        assert!(set("c").unwrap_err().ends_with("there is a, b, i"));
+        assert!(set("c").unwrap_err().ends_with("available containers: a, b, i"));
         assert!(set("").unwrap_err().contains("a= or b=x:2"));
         let single = json!({"containers": [{"name": "a"}]});
         let patch = images(&single, &[(String::new(), Some("x:2".into()))]).unwrap();

@@ -1,6 +1,6 @@
-//! `skein cluster recover`, `backup`, `restore`: the state itself.
+//! `skein cluster recover`, `backup`, `backups` and `restore`.
 //!
-//! Decides how these read; the agent does the work.
+//! The agent does the work; this module transfers the files and prints the results.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -36,32 +36,36 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
     println!();
     for survivor in &survivors {
         if let Some(why) = survivor["failed"].as_str() {
-            println!("Last try:        {} could not begin, {why}", survivor["name"].as_str().unwrap_or(""));
+            println!(
+                "Last attempt:    {} could not start the recovery: {why}",
+                survivor["name"].as_str().unwrap_or("")
+            );
         }
     }
     let silent: Vec<&str> =
         verdict["silent"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if !silent.is_empty() {
         println!(
-            "No answer from:  {} (no voters; they follow when they are back. Do not run this there: it would make a second cluster)",
+            "Unreachable:     {} (not voters; they rejoin when they are back. Do not run this command on them: it would create a second cluster)",
             silent.join(", ")
         );
     }
-    println!("Lost for good:   {}", if lost.is_empty() { "nobody".into() } else { lost.join(", ") });
+    println!("Lost voters:     {}", if lost.is_empty() { "nobody".into() } else { lost.join(", ") });
     println!(
-        "Kept:            all of {best}'s log, {} entries of it not known to be confirmed",
+        "Kept:            all of {best}'s log, including {} entries not known to be committed",
         verdict["unconfirmed"]
     );
-    let missed = if silent.is_empty() { "the lost" } else { "the lost and those without an answer" };
-    println!("May be missing:  writes that only {missed} had; nobody can know whether there are any");
-    println!("Watches:         begin anew (410 Gone); the revision jumps ahead");
+    let missed =
+        if silent.is_empty() { "the lost voters" } else { "the lost voters and the unreachable nodes" };
+    println!("May be missing:  writes that only {missed} had; whether there are any cannot be determined");
+    println!("Watches:         must restart (410 Gone); the revision jumps ahead");
     if verdict["done"] == true {
         println!(
-            "\n{best} begins the new cluster epoch now; the others follow by themselves. Watch 'skein cluster status'."
+            "\n{best} is starting the new cluster epoch; the other nodes follow automatically. Check progress with 'skein cluster status'."
         );
     } else {
         let flags: String = lost.iter().map(|name| format!(" --lost {name}")).collect();
-        println!("\nNothing was done. If that is right: skein cluster recover{flags} --yes");
+        println!("\nNothing was changed. To proceed, run: skein cluster recover{flags} --yes");
     }
     Ok(())
 }
@@ -87,7 +91,7 @@ pub fn schedule(schedule: &Value) -> String {
         s if s % 3_600 == 0 => format!("{}h", s / 3_600),
         s => format!("{}m", s / 60),
     };
-    format!("Backups: every {every}; each voter keeps {keep} below /var/lib/skein/backups.")
+    format!("Backups: every {every}; each voter keeps {keep} in /var/lib/skein/backups.")
 }
 
 /// Downloads a backup beside `file`, syncs it, and gives it its name.
@@ -110,11 +114,11 @@ pub async fn backup(client: &Client, file: &Path) -> Result<(), CommandError> {
     let synced = std::fs::File::open(directory.unwrap_or(Path::new("."))).and_then(|found| found.sync_all());
     if let Err(error) = synced {
         output::warn(&format!(
-            "{} may lose its name in a power cut within the next seconds: its directory cannot be synced ({error})",
+            "{} could be lost in a power failure in the next few seconds: cannot sync its directory ({error})",
             file.display()
         ));
     }
-    println!("{} written, {bytes} bytes. 'skein cluster restore' makes a cluster of it.", file.display());
+    println!("{} written, {bytes} bytes. Restore it with 'skein cluster restore'.", file.display());
     Ok(())
 }
 

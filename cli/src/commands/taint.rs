@@ -1,6 +1,4 @@
-//! `skein taint`.
-//!
-//! Decides what `KEY=VALUE:EFFECT`, `KEY:EFFECT-` and `KEY-` do to the taints of a node.
+//! `skein taint`: applies `KEY=VALUE:EFFECT`, `KEY:EFFECT-` and `KEY-` to the taints of a node.
 
 use api::names;
 use clap::Args;
@@ -17,12 +15,12 @@ const TRIES: usize = 5;
 
 #[derive(Debug, Args)]
 pub struct Taint {
-    /// nodes NAME, node/NAME or the name alone; then KEY=VALUE:EFFECT to set, KEY:EFFECT- or KEY- to remove.
+    /// The node (nodes NAME, node/NAME or NAME), followed by KEY=VALUE:EFFECT to set, or KEY:EFFECT- or KEY- to remove.
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
     among: things::Among,
-    /// Also where it has another value.
+    /// Overwrite existing values.
     #[arg(long)]
     overwrite: bool,
 }
@@ -47,7 +45,7 @@ impl Taint {
         for (_, node) in self.among.objects(client, "", &typed).await? {
             let name = node["metadata"]["name"].as_str().unwrap_or("");
             match self.write(client, name, &wishes).await {
-                Ok(false) => println!("node/{name} is so already"),
+                Ok(false) => println!("node/{name} unchanged"),
                 Ok(true) if wishes.iter().all(|wish| wish.ends_with('-')) => {
                     println!("node/{name} untainted")
                 }
@@ -75,7 +73,7 @@ impl Taint {
                 written => return written,
             }
         }
-        Err(CommandError::Usage("it changes all the time: try again".into()))
+        Err(CommandError::Usage("the node was modified concurrently: try again".into()))
     }
 }
 
@@ -84,19 +82,19 @@ fn follow(taints: &mut Vec<Value>, wish: &str, overwrite: bool) -> Result<(), St
     let (pair, effect) = text.split_once(':').unwrap_or((text, ""));
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     if !(EFFECTS.contains(&effect) || removes && effect.is_empty()) {
-        return Err(format!("\"{wish}\" is no taint: {FORMS}"));
+        return Err(format!("invalid taint \"{wish}\": {FORMS}"));
     }
     if !(removes || names::is_label_key(key) && names::is_label_value(value)) {
         return Err(format!(
-            "\"{wish}\" is no taint: key and value have up to 63 letters, digits, '-', '_' and '.', as in labels"
+            "invalid taint \"{wish}\": the key and value can have up to 63 letters, digits, '-', '_' and '.', as in labels"
         ));
     }
     let is_meant = |taint: &Value| taint["key"] == key && (effect.is_empty() || taint["effect"] == effect);
     match taints.iter().find(|taint| is_meant(taint)).map(|taint| taint["value"].as_str().unwrap_or("")) {
-        None if removes => return Err(format!("it has no taint {text}")),
+        None if removes => return Err(format!("taint {text} not found")),
         Some(old) if !removes && old == value => return Ok(()),
         Some(old) if !removes && !overwrite => {
-            return Err(format!("it has {key}={old}:{effect}: --overwrite changes it"));
+            return Err(format!("taint {key}={old}:{effect} already exists: use --overwrite to change it"));
         }
         _ => taints.retain(|taint| !is_meant(taint)),
     }

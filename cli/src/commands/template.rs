@@ -1,6 +1,6 @@
-//! Docker's `--format`: text with `{{.Field}}` in it.
+//! Evaluates the Go templates of Docker's `--format`.
 //!
-//! Decides what a template means: fields, `range`, `if`, `with` and the usual functions. Other words of Go's templates are refused by name.
+//! Supports fields, `range`, `if`, `with` and the common functions. Anything else causes an error that names it.
 
 mod syntax;
 
@@ -96,7 +96,7 @@ fn value(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
     match term {
         Term::Literal(value) => Ok(value.clone()),
         Term::Variable(name) => {
-            variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("nothing sets {name}"))
+            variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("undefined variable {name}"))
         }
         Term::Field(of, name) => find(&value(of, variables)?, name).cloned(),
         Term::Call(name, terms) => {
@@ -128,7 +128,7 @@ fn call(name: &str, values: &[Value]) -> Result<Value, String> {
         ("not", [value]) => json!(!is_true(value)),
         _ => {
             return Err(format!(
-                "{name:?} is not understood with these arguments: json, index, join, split, println, lower, upper, len, eq, ne and not are known"
+                "unknown function {name:?} or wrong arguments: the supported functions are json, index, join, split, println, lower, upper, len, eq, ne and not"
             ));
         }
     })
@@ -140,8 +140,8 @@ fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
     found.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
         let known: Vec<&str> =
             value.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
-        let known = if known.is_empty() { "nothing".into() } else { known.join(", ") };
-        format!("there is no {name:?}; there is {known}")
+        let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+        format!("unknown field {name:?}; available fields: {known}")
     })
 }
 
@@ -189,10 +189,10 @@ mod tests {
         }
         for (template, words) in [
             ("{{.Id", "has no"),
-            ("{{range .RepoTags}}", "has no {{end}}"),
-            ("{{(.Id}}", "is not understood"),
-            ("{{pad .Id 1 1}}", "is not understood"),
-            ("{{.Nope}}", "there is Config, Id"),
+            ("{{range .RepoTags}}", "without a matching {{end}}"),
+            ("{{(.Id}}", "cannot parse"),
+            ("{{pad .Id 1 1}}", "unknown function"),
+            ("{{.Nope}}", "available fields: Config, Id"),
         ] {
             let said = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();
             assert!(said.contains(words), "{said}");

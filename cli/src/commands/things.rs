@@ -1,6 +1,6 @@
-//! What is meant by a name alone: `skein describe web`.
+//! Resolves a name that is given without a kind, as in `skein describe web`.
 //!
-//! Decides which kinds are looked through, and that a name with several meanings is refused with all of them.
+//! Searches the likely kinds. An ambiguous name causes an error that lists all matches.
 
 use api::kinds::{KINDS, Kind};
 use clap::Args;
@@ -39,7 +39,7 @@ pub async fn resolve(
                 let known: Vec<&str> = kinds.iter().map(|kind| kind.singular).collect();
                 let known = if known.len() > FEW { "object".into() } else { known.join(", ") };
                 return Err(CommandError::Usage(format!(
-                    "no {known} is called \"{name}\" in the namespace {namespace}: 'skein get all -A' lists what there is"
+                    "no {known} named \"{name}\" in namespace {namespace}: list resources with 'skein get all -A'"
                 )));
             }
             [only] => meant.push((*only, Some(name.clone()))),
@@ -69,16 +69,16 @@ pub async fn called(
 
 pub fn ambiguous(name: &str, kinds: &[&Kind]) -> CommandError {
     let choices: Vec<String> = kinds.iter().map(|kind| format!("{}/{name}", kind.singular)).collect();
-    CommandError::Usage(format!("{name} may be {}: name one of them so", choices.join(" or ")))
+    CommandError::Usage(format!("{name} is ambiguous: specify {}", choices.join(" or ")))
 }
 
 /// Which objects of a kind are meant, where none is named.
 #[derive(Debug, Args)]
 pub struct Among {
-    /// Those with these labels.
+    /// Label selector, such as app=web.
     #[arg(short = 'l', long)]
     selector: Option<String>,
-    /// All of them.
+    /// Select all resources of the kind in the namespace.
     #[arg(long)]
     all: bool,
 }
@@ -101,8 +101,10 @@ impl Among {
                 (None, Some(selector)) => format!("?labelSelector={}", escape(selector)),
                 (None, None) if self.all => String::new(),
                 (None, None) => {
-                    let why =
-                        format!("name the {}, or choose them with --all or -l LABEL=VALUE", kind.plural);
+                    let why = format!(
+                        "specify the {} by name, or select them with --all or -l LABEL=VALUE",
+                        kind.plural
+                    );
                     return Err(CommandError::Usage(why));
                 }
             };
@@ -115,7 +117,7 @@ impl Among {
             }
         }
         if found.is_empty() {
-            return Err(CommandError::Usage(format!("none is there in the namespace {namespace}")));
+            return Err(CommandError::Usage(format!("no matching resources found in namespace {namespace}")));
         }
         Ok(found)
     }

@@ -1,4 +1,4 @@
-//! Spans of time as people type them.
+//! Parses durations such as `30s` and `1h30m`.
 
 use jiff::SignedDuration;
 
@@ -7,7 +7,7 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
     }
-    let wrong = || "a time is written 30s, 5m or 1h30m".to_string();
+    let wrong = || "expected a duration such as 30s, 5m or 1h30m".to_string();
     let span: SignedDuration = text.parse().map_err(|_| wrong())?;
     let whole = u64::try_from(span.as_secs()).map_err(|_| wrong())?;
     Ok(whole + u64::from(span.subsec_nanos() > 0))

@@ -1,6 +1,6 @@
-//! `skein top`: kubectl's for nodes and pods, docker's for any other word.
+//! `skein top`: kubectl's `top` for nodes and pods, and Docker's for any other argument.
 //!
-//! Decides how figures read: thousandths of a processor between two looks a second apart, and MiB.
+//! CPU usage is in millicores, computed from two samples taken a second apart. Memory is in MiB.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -23,24 +23,24 @@ const AT_ONCE: usize = 128;
 
 #[derive(Debug, Args)]
 pub struct Top {
-    /// 'nodes' or 'pods', with names if not all are meant; or a container (pod/NAME, if it is called like those).
+    /// 'nodes' or 'pods', optionally followed by names; or a container (use pod/NAME if it is named 'nodes' or 'pods').
     #[arg(required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
-    /// Pods of all namespaces.
+    /// Show pods in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Those with these labels.
+    /// Label selector, such as app=web.
     #[arg(short = 'l', long)]
     selector: Option<String>,
-    /// A line for each container of a pod.
+    /// Show each container of a pod separately.
     #[arg(long)]
     containers: bool,
-    /// Who uses most comes first.
+    /// Sort by usage, highest first.
     #[arg(long, value_enum)]
     sort_by: Option<Figure>,
-    /// Without the line of titles.
+    /// Do not print column headers.
     #[arg(long)]
     no_headers: bool,
 }
@@ -74,7 +74,7 @@ impl Top {
                 containers::Top { container: name.clone(), namespace: self.scope.namespace }.run(client).await
             }
             _ => Err(CommandError::Usage(
-                "write 'skein top nodes', 'skein top pods' or 'skein top CONTAINER'".into(),
+                "use 'skein top nodes', 'skein top pods' or 'skein top CONTAINER'".into(),
             )),
         }
     }
@@ -90,7 +90,7 @@ impl Top {
             (headers.map(String::from).into(), objects.iter().map(of_node).collect())
         };
         if rows.is_empty() {
-            eprintln!("No such {0} run: 'skein get {0} -A' lists what there is.", kind.plural);
+            eprintln!("No matching {0} are running: list them with 'skein get {0} -A'.", kind.plural);
             return Ok(());
         }
         let measured = stream::iter(rows).map(async |row| (measure(client, &row.paths).await, row));

@@ -1,6 +1,6 @@
-//! `skein user`, `skein repository` and `skein registry`: who may use the cluster's own registry, and from where.
+//! `skein user`, `skein repository` and `skein registry`: manage access to the built-in registry.
 //!
-//! Decides how a password is asked for and where other programs look for the registry's certificate.
+//! Prompts for passwords, and installs the registry's CA certificate where other tools look for it.
 
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -20,18 +20,20 @@ const HOSTS: &str = "/etc/hosts";
 
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Make a user, who owns the repositories below his name.
+    /// Add a user, who owns the repositories under their username.
     Add {
+        /// Username.
         name: String,
         /// Read the password from standard input.
         #[arg(long)]
         password_stdin: bool,
-        /// He may do everything.
+        /// Give the user full access to all repositories.
         #[arg(long)]
         admin: bool,
     },
-    /// Give a user another password.
+    /// Change a user's password.
     Passwd {
+        /// Username.
         name: String,
         /// Read the password from standard input.
         #[arg(long)]
@@ -39,8 +41,9 @@ pub enum User {
     },
     /// List users.
     Ls,
-    /// Remove users; their repositories stay.
+    /// Remove users; their repositories are kept.
     Rm {
+        /// Usernames.
         #[arg(required = true)]
         names: Vec<String>,
     },
@@ -53,15 +56,17 @@ impl User {
                 let user =
                     json!({"name": name, "password": password(password_stdin)?, "administrator": admin});
                 send(client, Method::POST, "/skein/v1/users", &user).await?;
-                println!("user {name} added: 'podman login {OWN_REGISTRY} -u {name}' logs in");
+                println!("user {name} added: log in with 'podman login {OWN_REGISTRY} -u {name}'");
                 if has_images(client, |path| path.starts_with(&format!("{name}/"))).await? {
-                    output::warn(&format!("there are repositories below {name}/ already: they are his now"));
+                    output::warn(&format!(
+                        "repositories under {name}/ already exist: the new user now owns them"
+                    ));
                 }
             }
             User::Passwd { name, password_stdin } => {
                 let new = json!({"password": password(password_stdin)?});
                 send(client, Method::PUT, &format!("/skein/v1/users/{}", escape(&name)), &new).await?;
-                println!("user {name} has another password");
+                println!("password of user {name} changed");
             }
             User::Ls => list(client, "users").await?,
             User::Rm { names } => {
@@ -86,15 +91,14 @@ fn password(from_stdin: bool) -> Result<String, CommandError> {
     }
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::Usage(
-            "there is no terminal to ask for the password: give it by standard input with --password-stdin"
-                .into(),
+            "cannot prompt for a password without a terminal: use --password-stdin".into(),
         ));
     }
     eprint!("Password: ");
     let password = terminal::read_hidden()?;
-    eprint!("Again: ");
+    eprint!("Confirm password: ");
     if terminal::read_hidden()? != password {
-        return Err(CommandError::Usage("the two differ: try again".into()));
+        return Err(CommandError::Usage("the passwords do not match: try again".into()));
     }
     Ok(password)
 }
@@ -123,25 +127,25 @@ async fn has_images(client: &Client, is_such: impl Fn(&str) -> bool) -> Result<b
 
 #[derive(Debug, Subcommand)]
 pub enum Repository {
-    /// List repositories that are shared, and with whom.
+    /// List shared repositories and who can access them.
     Ls,
-    /// Let others read a repository or write to it.
+    /// Grant or revoke access to a repository.
     Share {
-        /// For example jane/app.
+        /// Repository name, such as jane/app.
         repository: String,
-        /// Users who may pull.
+        /// Users who can pull.
         #[arg(long, value_name = "USER", value_delimiter = ',')]
         read: Vec<String>,
-        /// Users who may pull and push.
+        /// Users who can pull and push.
         #[arg(long, value_name = "USER", value_delimiter = ',')]
         write: Vec<String>,
-        /// Users who may do neither any more.
+        /// Users whose access is revoked.
         #[arg(long, value_name = "USER", value_delimiter = ',')]
         without: Vec<String>,
-        /// Everybody may pull, without a name.
+        /// Allow anonymous pulls.
         #[arg(long, conflicts_with = "private")]
         public: bool,
-        /// Only its users may pull.
+        /// Disallow anonymous pulls.
         #[arg(long)]
         private: bool,
     },
@@ -167,7 +171,7 @@ impl Repository {
         let readers = if spec["public"] == true { "everybody".into() } else { names("readers") };
         println!("{repository}: read by {readers}, written by {}", names("writers"));
         if !has_images(client, |path| path == repository).await? {
-            output::warn(&format!("there is no image of {repository} yet: is that its name?"));
+            output::warn(&format!("repository {repository} has no images yet: check the name"));
         }
         Ok(())
     }
@@ -175,9 +179,9 @@ impl Repository {
 
 #[derive(Debug, Subcommand)]
 pub enum Registry {
-    /// Let podman, docker, skopeo and buildah on this machine use the cluster's registry.
+    /// Configure Podman, Docker, skopeo and Buildah on this machine to trust the built-in registry.
     Trust,
-    /// Print the registry's CA certificate, for machines outside of the cluster.
+    /// Print the registry's CA certificate, for machines outside the cluster.
     Ca,
 }
 
@@ -205,8 +209,12 @@ impl Registry {
             std::fs::write(path, after).map_err(failed)?;
             println!("wrote {HOSTS}: {host} is {}", addresses.join(" and "));
         }
-        println!("podman, docker, skopeo and buildah know {OWN_REGISTRY} now: 'podman login {OWN_REGISTRY}'");
-        println!("helm, oras and cosign ask the system's list: add what 'skein registry ca' prints to it");
+        println!(
+            "podman, docker, skopeo and buildah now trust {OWN_REGISTRY}: log in with 'podman login {OWN_REGISTRY}'"
+        );
+        println!(
+            "helm, oras and cosign use the system trust store: add the output of 'skein registry ca' to it"
+        );
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
-//! `skein volume`: docker's volumes, which are claims underneath.
+//! `skein volume`: Docker-style volumes, implemented as PersistentVolumeClaims.
 //!
-//! Decides what a volume that nobody describes is like, and which are unused. It must not prune a claim that it has not made.
+//! Sets the defaults of new volumes and finds unused ones. Claims that were created in other ways are never pruned.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,66 +26,73 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Subcommand)]
 pub enum Volume {
-    /// Make a volume. The first container that uses it decides on which machine it is.
+    /// Create a volume. It is placed on the node of the first container that uses it.
     Create {
-        /// Its name; else one is made up.
+        /// Volume name [default: generated].
         name: Option<String>,
-        /// KEY=VALUE
+        /// Set a label: KEY=VALUE.
         #[arg(long)]
         label: Vec<String>,
-        /// There is one.
+        /// Volume driver (only 'local').
         #[arg(short, long, value_parser = ["local"])]
         driver: Option<String>,
+        /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
     /// List volumes.
     #[command(visible_alias = "list")]
     Ls {
-        /// Names alone.
+        /// Print only volume names.
         #[arg(short, long)]
         quiet: bool,
-        /// name=, label= or dangling=true; may be repeated.
+        /// Filter by name=, label= or dangling=true (repeatable).
         #[arg(short, long)]
         filter: Vec<String>,
-        /// For example '{{.Name}} {{.Mountpoint}}' or 'json'.
+        /// Output format: 'json' or a Go template, such as '{{.Name}} {{.Mountpoint}}'.
         #[arg(long)]
         format: Option<String>,
+        /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
-    /// Show volumes in detail.
+    /// Show details of volumes.
     Inspect {
+        /// Volume names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// For example '{{.Mountpoint}}'.
+        /// Format the output with a Go template, such as '{{.Mountpoint}}'.
         #[arg(short, long)]
         format: Option<String>,
+        /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
-    /// Remove volumes and what is in them.
+    /// Remove volumes and their data.
     #[command(visible_alias = "remove")]
     Rm {
+        /// Volume names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Also one that is not there is no error.
+        /// Do not fail if a volume does not exist.
         #[arg(short, long)]
         force: bool,
+        /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
-    /// Remove unused volumes that nobody has named. Claims made in other ways stay.
+    /// Remove unused anonymous volumes. PersistentVolumeClaims that were created in other ways are kept.
     Prune {
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(short, long)]
         force: bool,
-        /// Those with names, too.
+        /// Also remove unused named volumes.
         #[arg(short, long)]
         all: bool,
-        /// label=KEY or label=KEY=VALUE.
+        /// Filter by label=KEY or label=KEY=VALUE.
         #[arg(long)]
         filter: Vec<String>,
+        /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
@@ -128,7 +135,7 @@ pub async fn ready(
     make(client, namespace, name, if *is_anonymous { ANONYMOUS } else { NAMED }, labels).await?;
     match (described_by(client, namespace, name).await?["Node"].as_str(), node) {
         (Some(own), Some(node)) if !own.is_empty() && own != node => Err(CommandError::Usage(format!(
-            "volume {name} is on {own}: '--node {own}' runs the container there"
+            "volume {name} is on node {own}: use '--node {own}' to run the container there"
         ))),
         _ => Ok(()),
     }
@@ -137,7 +144,7 @@ pub async fn ready(
 async fn found(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
     match client.get(&path(namespace, name)?).await {
         Err(error) if error.code() == Some(404) => {
-            let message = format!("no such volume: {name}; 'skein volume ls' lists those that there are");
+            let message = format!("no such volume: {name}; list volumes with 'skein volume ls'");
             Err(ClientError::Api { code: 404, message }.into())
         }
         claim => Ok(claim?),
@@ -221,7 +228,7 @@ async fn listed(client: &Client, namespace: &str, filters: &[String]) -> Result<
 async fn remove(client: &Client, namespace: &str, name: &str, users: &Users) -> Result<(), CommandError> {
     let (claim, path) = (found(client, namespace, name).await?, path(namespace, name)?);
     if let Some(user) = users.one(&claim) {
-        return Err(CommandError::Usage(format!("volume {name} is in use by {user}: remove that first")));
+        return Err(CommandError::Usage(format!("volume {name} is in use by {user}: remove it first")));
     }
     client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
     for _ in 0..LOOKS {
@@ -267,7 +274,7 @@ pub async fn prune(
         println!("{}", names::shown(claim));
     }
     if !named.is_empty() {
-        eprintln!("Unused volumes with names stay: 'skein volume prune --all' removes them");
+        eprintln!("Unused named volumes were kept: remove them with 'skein volume prune --all'");
     }
     Ok(())
 }
@@ -306,10 +313,10 @@ impl Volume {
                 outcome(failures)?;
             }
             Volume::Prune { force, all, filter, namespace } => {
-                let which = if all { "" } else { " that nobody has named" };
+                let which = if all { "" } else { " (anonymous ones only)" };
                 if force
                     || output::is_confirmed(&format!(
-                        "This will remove unused volumes{which}, with their data, on all machines."
+                        "This will remove unused volumes{which}, with their data, on all nodes."
                     ))?
                 {
                     prune(client, &namespace, all, &filter).await?;

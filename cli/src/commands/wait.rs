@@ -1,6 +1,6 @@
-//! `skein wait`: for containers to end, as with docker, or for what `--for` says, as with kubectl.
+//! `skein wait`: waits for containers to exit, as Docker does, or for the condition in `--for`, as kubectl does.
 //!
-//! Decides when an object is as it was wanted, and what is said of one that is not.
+//! Evaluates the condition, and reports the last observed state on a timeout.
 
 use std::time::Duration;
 
@@ -20,12 +20,13 @@ const LOOK: Duration = Duration::from_millis(200);
 pub struct Wait {
     #[command(flatten)]
     named: containers::Named,
-    /// condition=Ready, delete, create or jsonpath='{.status.phase}'=Running; then KIND/NAME or KIND NAME is what is waited for.
+    /// Wait for condition=Ready, delete, create or jsonpath='{.status.phase}'=Running on resources given as KIND/NAME or
+    /// KIND NAME.
     #[arg(long = "for", value_name = "WHAT", value_parser = Wanted::parse)]
     wanted: Option<Wanted>,
     #[command(flatten)]
     among: things::Among,
-    /// With --for: give up after this time.
+    /// With --for: how long to wait before giving up.
     #[arg(long, default_value = "30s", value_parser = seconds)]
     timeout: u64,
 }
@@ -41,7 +42,7 @@ enum Wanted {
 impl Wanted {
     fn parse(text: &str) -> Result<Wanted, String> {
         let wrong =
-            || "write condition=Ready, delete, create or jsonpath='{.status.phase}'=Running".to_string();
+            || "use condition=Ready, delete, create or jsonpath='{.status.phase}'=Running".to_string();
         match text.split_once('=') {
             None if text == "delete" => Ok(Wanted::Deleted),
             None if text == "create" => Ok(Wanted::Created),
@@ -63,8 +64,8 @@ impl Wanted {
     /// Nothing where it is so; else how it is instead.
     fn missing(&self, object: Option<&Value>) -> Option<String> {
         let object = match (self, object) {
-            (Wanted::Deleted, object) => return object.map(|_| "it is still there".into()),
-            (_, None) => return Some("it is not there".into()),
+            (Wanted::Deleted, object) => return object.map(|_| "the resource still exists".into()),
+            (_, None) => return Some("the resource does not exist".into()),
             (_, Some(object)) => object,
         };
         match self {
@@ -74,7 +75,7 @@ impl Wanted {
                 let is_meant =
                     |one: &&Value| one["type"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case(name));
                 let Some(found) = all.find(is_meant) else {
-                    return Some(format!("it has no condition {name} yet"));
+                    return Some(format!("the resource has no condition {name} yet"));
                 };
                 let text = |field: &str| found[field].as_str().unwrap_or("");
                 let is_so = text("status").eq_ignore_ascii_case(status);
@@ -83,7 +84,7 @@ impl Wanted {
                     .then(|| format!("{name} is {}: {trouble}", text("status")).trim_end_matches(": ").into())
             }
             Wanted::Value { path, text, wanted } => match (path.text(object, " "), wanted) {
-                (None, _) => Some(format!("there is nothing at {text}")),
+                (None, _) => Some(format!("{text} has no value")),
                 (Some(found), Some(wanted)) if found != *wanted => Some(format!("{text} is {found}")),
                 (Some(_), _) => None,
             },
@@ -110,7 +111,7 @@ impl Wait {
         };
         match tokio::time::timeout(Duration::from_secs(self.timeout), all).await {
             Ok(ended) => ended,
-            Err(_) => Err(CommandError::Usage(format!("not within {} s: {state}", self.timeout))),
+            Err(_) => Err(CommandError::Usage(format!("timed out after {} s: {state}", self.timeout))),
         }
     }
 
@@ -168,12 +169,12 @@ mod tests {
         let missing = |text: &str| Wanted::parse(text).unwrap().missing(Some(&pod)).unwrap_or_default();
         assert_eq!(missing("condition=ready"), "ready is False: not yet");
         assert_eq!(missing("condition=Ready=false"), "");
-        assert_eq!(missing("condition=Other"), "it has no condition Other yet");
+        assert_eq!(missing("condition=Other"), "the resource has no condition Other yet");
         assert_eq!(missing("jsonpath={.status.phase}=Running"), "{.status.phase} is Pending");
         assert_eq!(missing(r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}=False"#), "");
         assert_eq!(missing("jsonpath=.status.phase"), "");
-        assert_eq!((missing("delete"), missing("create")), ("it is still there".into(), "".into()));
-        assert_eq!(Wanted::parse("create").unwrap().missing(None).unwrap(), "it is not there");
+        assert_eq!((missing("delete"), missing("create")), ("the resource still exists".into(), "".into()));
+        assert_eq!(Wanted::parse("create").unwrap().missing(None).unwrap(), "the resource does not exist");
         assert!(Wanted::parse("Ready").unwrap_err().contains("condition=Ready"));
     }
 }

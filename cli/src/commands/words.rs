@@ -1,6 +1,4 @@
-//! What users type for objects: `pod web`, `pod/web`, `pods,services`, `deploy`.
-//!
-//! Decides which kinds and names are meant.
+//! Parses resource arguments such as `pod web`, `pod/web`, `pods,services` and `deploy` into kinds and names.
 
 use api::Object;
 use api::kinds::{KINDS, Kind};
@@ -14,8 +12,8 @@ pub fn kind(word: &str) -> Result<&'static Kind, CommandError> {
     Kind::by_user_word(word).ok_or_else(|| {
         let known: Vec<&str> = KINDS.iter().map(|row| row.plural).collect();
         CommandError::Usage(match slip(word) {
-            Some(near) => format!("there is no kind \"{word}\": did you mean {near}?"),
-            None => format!("there is no kind \"{word}\"; known are {}", known.join(", ")),
+            Some(near) => format!("unknown kind \"{word}\": did you mean {near}?"),
+            None => format!("unknown kind \"{word}\"; supported kinds: {}", known.join(", ")),
         })
     })
 }
@@ -28,14 +26,14 @@ pub fn slip(word: &str) -> Option<&'static str> {
 /// Kinds with the names given for each; no name means all.
 pub fn resolve(words: &[String]) -> Result<Vec<(&'static Kind, Option<String>)>, CommandError> {
     let Some((first, names)) = words.split_first() else {
-        return Err(CommandError::Usage("name a kind, for example 'pods' or 'pod/web'".into()));
+        return Err(CommandError::Usage("specify a kind, for example 'pods' or 'pod/web'".into()));
     };
     if first.contains('/') {
         return words
             .iter()
             .map(|word| {
                 let (kind_word, name) = word.split_once('/').ok_or_else(|| {
-                    CommandError::Usage(format!("\"{word}\": write KIND/NAME for each object"))
+                    CommandError::Usage(format!("\"{word}\": use KIND/NAME for each resource"))
                 })?;
                 Ok((kind(kind_word)?, Some(name.to_string())))
             })
@@ -99,7 +97,7 @@ mod tests {
         );
         assert_eq!(resolved(&["pods,svc"]).len(), 2);
         let error = resolve(&["thing".to_string()]).unwrap_err().to_string();
-        assert!(error.contains("known are"), "{error}");
+        assert!(error.contains("supported kinds: "), "{error}");
         let error = resolve(&["pdos".to_string()]).unwrap_err().to_string();
         assert!(error.ends_with("did you mean pods?"), "{error}");
     }

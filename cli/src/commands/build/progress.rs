@@ -1,6 +1,7 @@
-//! How far a build is, on standard error: on a terminal a line for each step and the last output of the one that runs, elsewhere all.
+//! Prints build progress to standard error.
 //!
-//! Decides that a step that fails shows its last output in every style.
+//! A terminal shows one line per step and the latest output of the running step; otherwise all output is printed. A
+//! failed step shows its last output in every style.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! `skein cordon`, `uncordon` and `drain`: emptying a node before maintenance.
+//! `skein cordon`, `uncordon` and `drain`: prepare a node for maintenance.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::output;
 /// `skein cordon`, `uncordon` and `drain`, with kubectl's words.
 #[derive(Debug, Args)]
 pub struct Machines {
-    /// Their names; node/NAME does as well.
+    /// Nodes, as NAME or node/NAME.
     #[arg(required = true)]
     names: Vec<String>,
 }
@@ -47,7 +47,7 @@ impl Machines {
 
 #[derive(Debug, Args)]
 pub struct Options {
-    /// Also delete pods that no controller replaces.
+    /// Also delete pods that have no controller to recreate them.
     #[arg(long)]
     force: bool,
     /// Give up after this time, for example 90s or 10m; 0 waits forever [default: 30m for copying images, no limit for pods].
@@ -64,10 +64,10 @@ pub struct Drain {
     machines: Machines,
     #[command(flatten)]
     options: Options,
-    /// So it is always; taken for kubectl's users.
+    /// Accepted for kubectl compatibility; always enabled.
     #[arg(long, hide = true)]
     ignore_daemonsets: bool,
-    /// The same.
+    /// Accepted for kubectl compatibility; always enabled.
     #[arg(long, hide = true, alias = "delete-local-data")]
     delete_emptydir_data: bool,
 }
@@ -127,7 +127,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
     };
     let seconds = options.timeout.unwrap_or(0);
     let evicted = tokio::time::timeout(left(seconds), evict_pods(client, name, options.force)).await;
-    let moved = evicted.map_err(|_| timed_out(seconds, "pods are still on it"))??;
+    let moved = evicted.map_err(|_| timed_out(seconds, "pods are still running on the node"))??;
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
             Some(seconds) => (seconds, left(seconds)),
@@ -137,7 +137,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         copied.map_err(|_| timed_out(seconds, "not all of its images are on other nodes yet"))??;
     }
     println!(
-        "\"{name}\" is drained: {moved} pods have left it. 'skein node undrain {name}' lets it take part again."
+        "\"{name}\" is drained: {moved} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
     );
     Ok(())
 }
@@ -234,7 +234,7 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
         .collect();
     if !alone.is_empty() && !force {
         return Err(CommandError::Usage(format!(
-            "nothing would replace these pods: {}; delete them, or add --force",
+            "these pods have no controller to recreate them: {}; delete them, or add --force",
             alone.join(", ")
         )));
     }
@@ -283,12 +283,12 @@ async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError
         if clock::wall().as_second() > last + PATIENCE {
             let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
             return Err(CommandError::Usage(format!(
-                "{} should have ended on {name} and did not: 'skein node ls' shows whether its agent answers",
+                "{} did not terminate on {name} in time: check with 'skein node ls' that the node's agent is responding",
                 names.join(", ")
             )));
         }
         if !std::mem::replace(&mut told, true) {
-            println!("Waiting for {} pods to end...", left.len());
+            println!("Waiting for {} pods to terminate...", left.len());
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -19,47 +19,47 @@ const ATTEMPTS: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub enum Node {
-    /// List the members with their state and role.
+    /// List nodes with their state and role.
     Ls {
         /// With 'wide', also show the version and commit that each node runs.
         #[arg(short, long, value_name = "FORMAT", value_parser = ["wide"])]
         output: Option<String>,
     },
-    /// Take a machine that will not come back off the member list; its key is refused from then on.
+    /// Remove a node from the cluster permanently and revoke its key.
     Rm {
-        /// The member's name.
+        /// Node name.
         name: String,
-        /// Also a machine that is alive.
+        /// Remove the node even if it is alive.
         #[arg(long)]
         force: bool,
     },
-    /// Empty a node for maintenance: cordon it, evict its pods, copy its images to other nodes, and move its vote if another node
-    /// can take it.
+    /// Drain a node for maintenance: cordon it, evict its pods, copy its images to other nodes, and move its vote if
+    /// another node can take it.
     Drain {
-        /// The member's name.
+        /// Node name.
         name: String,
         #[command(flatten)]
         options: Options,
     },
-    /// Let a drained machine take part again.
+    /// Make a drained node schedulable again.
     Undrain {
-        /// The member's name.
+        /// Node name.
         name: String,
     },
     /// Confirm that an unreachable node is powered off, so that its pods are replaced now
     ConfirmDead {
-        /// The node's name. Without it, end the pause on replacing pods that follows many node failures at once.
+        /// Node name. If omitted, resume eviction after it was paused because many nodes failed at once.
         name: Option<String>,
     },
-    /// Remove every trace of skein from this machine, except its backups and the data of PersistentVolumes; its agent must be stopped.
+    /// Remove all skein state from this machine, except backups and the data of PersistentVolumes. Stop the agent first.
     Reset {
-        /// Where the agent kept everything.
+        /// The agent's data directory.
         #[arg(long, default_value = "/var/lib/skein")]
         data: std::path::PathBuf,
-        /// Where it kept what a boot forgets.
+        /// The agent's runtime state directory.
         #[arg(long, default_value = "/run/skein")]
         run: std::path::PathBuf,
-        /// Parent of all containers' cgroups. Running containers are found under any parent.
+        /// Parent cgroup of all containers. Running containers are found under any parent.
         #[arg(long, default_value = "/skein")]
         cgroup_parent: String,
         /// Reset the node. Without it, only list the images and volumes whose last copy is here.
@@ -84,7 +84,7 @@ impl Node {
             Node::Drain { name, options } => drain(client, &name, &options).await?,
             Node::Undrain { name } => {
                 mark(client, &name, false).await?;
-                println!("\"{name}\" takes part again.");
+                println!("\"{name}\" is schedulable again.");
             }
             Node::ConfirmDead { name: Some(name) } => confirm_dead(client, &name).await?,
             Node::ConfirmDead { name: None } => {
@@ -92,14 +92,14 @@ impl Node {
                 let was_on = answer["brakeWasOn"] == true;
                 println!(
                     "{}",
-                    if was_on { "Replacing goes on." } else { "Nothing was held back: the brake is not on." }
+                    if was_on { "Eviction resumed." } else { "Eviction is not paused; nothing to do." }
                 );
             }
             Node::Reset { data, run, cgroup_parent, yes } => {
                 let config = agent::Config { data, run, cgroup_parent, ..agent::Config::default() };
                 if !yes {
                     preview_reset(&config).await.iter().for_each(|warning| output::warn(warning));
-                    return Err(CommandError::Usage("this removes all containers, images and emptyDir volumes from this machine, its membership, and its copies of the cluster's state, older ones among them. Where no other machine votes, that is all there is: 'skein cluster backup FILE' first. Then add --yes".into()));
+                    return Err(CommandError::Usage("this removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein cluster backup FILE' first. To proceed, add --yes".into()));
                 }
                 reset::reset(&config, output::warn)
                     .await
@@ -164,7 +164,7 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
     let path = format!("/skein/v1/nodes/{name}?force={force}");
     client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
     println!(
-        "\"{name}\" is no longer a member. Join tokens that were printed before do not work any more: 'skein token create' prints another."
+        "\"{name}\" is no longer a member of the cluster. Existing join tokens are now invalid: create a new one with 'skein token create'."
     );
     if pods.unwrap_or_default().iter().any(runs_at_most_once) {
         println!(
@@ -203,7 +203,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
         println!("\"{name}\" is confirmed dead: its pods are replaced now.");
         return Ok(());
     }
-    Err(CommandError::Usage(format!("node \"{name}\" keeps changing: try again")))
+    Err(CommandError::Usage(format!("node \"{name}\" was modified concurrently: try again")))
 }
 
 /// The node's taints including the out-of-service taint, or `None` if the node is not unreachable.

@@ -1,6 +1,6 @@
-//! `skein commit` and `skein diff CONTAINER`: what a container has changed, as an image or as a list.
+//! `skein commit` and `skein diff CONTAINER`: save a container's changes as an image, or list them.
 //!
-//! Decides nothing: the container's machine does.
+//! The agent on the container's node does the work.
 
 use clap::{ArgAction, Args};
 use hyper::Method;
@@ -11,26 +11,27 @@ use crate::commands::{CommandError, pods};
 
 #[derive(Debug, Args)]
 pub struct Commit {
-    /// A container, or a pod.
+    /// Container or pod name.
     #[arg(value_name = "CONTAINER")]
     name: String,
-    /// The image's name, as NAME:TAG.
+    /// Name of the new image, as NAME:TAG.
     tag: Option<String>,
-    /// An instruction as in a Dockerfile: CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER, WORKDIR and the like.
+    /// Apply a Dockerfile instruction, such as CMD, ENTRYPOINT, ENV, EXPOSE, LABEL, USER or WORKDIR.
     #[arg(short, long, value_name = "INSTRUCTION")]
     change: Vec<String>,
-    /// What 'skein history' shows.
+    /// Commit message, shown by 'skein history'.
     #[arg(short, long)]
     message: Option<String>,
-    /// Who made it.
+    /// Author of the image.
     #[arg(short, long)]
     author: Option<String>,
-    /// Whether the container stands still meanwhile.
+    /// Pause the container during the commit.
     #[arg(short, long, default_value_t = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pause: bool,
-    /// Which one, of a pod with several.
+    /// Container name, if the pod has several containers.
     #[arg(long)]
     container: Option<String>,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
 }

@@ -1,6 +1,6 @@
-//! Docker's `--filter FIELD=VALUE`.
+//! Parses and evaluates Docker's `--filter FIELD=VALUE`.
 //!
-//! Decides how several go together: one value of each field must hold, and all labels.
+//! An object must match at least one value of each field, and all label filters.
 
 use serde_json::{Map, Value};
 
@@ -13,7 +13,7 @@ impl<'a> Filters<'a> {
         let pairs = texts.iter().map(|text| {
             text.split_once('=').filter(|(field, _)| known.contains(field)).ok_or_else(|| {
                 CommandError::Usage(format!(
-                    "--filter {text:?}: write FIELD=VALUE, with one of: {}",
+                    "invalid --filter {text:?}: use FIELD=VALUE, where FIELD is one of: {}",
                     known.join(", ")
                 ))
             })

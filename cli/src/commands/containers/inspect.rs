@@ -1,6 +1,6 @@
-//! `skein inspect`: a container in docker's form, or an image or volume where no container is called so.
+//! `skein inspect`: shows a container in Docker's format, or an image or volume if no container has that name.
 //!
-//! Decides which of docker's fields a pod can fill.
+//! Maps the fields of a pod to Docker's.
 
 use std::collections::BTreeMap;
 
@@ -21,15 +21,16 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Debug, Args)]
 pub struct Inspect {
-    /// Names or ids of containers, images or volumes.
+    /// Names or IDs of containers, images or volumes.
     #[arg(required = true)]
     names: Vec<String>,
-    /// One field or some, for example '{{.State.Status}}' or '{{json .Mounts}}'.
+    /// Format the output with a Go template, such as '{{.State.Status}}' or '{{json .Mounts}}'.
     #[arg(short, long)]
     format: Option<String>,
-    /// Look for this alone.
+    /// Only look for objects of this type.
     #[arg(long = "type", value_parser = ["container", "image", "volume"])]
     kind: Option<String>,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
 }

@@ -1,6 +1,4 @@
-//! `skein ps`.
-//!
-//! Decides how containers and their states read, and what filters mean.
+//! `skein ps`: lists and filters containers, and formats their status as Docker does.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,26 +20,28 @@ const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t
 
 #[derive(Debug, Args)]
 pub struct Ps {
-    /// Also those that have ended.
+    /// Also show stopped containers.
     #[arg(short, long)]
     all: bool,
-    /// Ids alone.
+    /// Print only IDs.
     #[arg(short, long)]
     quiet: bool,
+    /// Do not truncate the output.
     #[arg(long)]
     no_trunc: bool,
-    /// The newest.
+    /// Show only the most recently created container.
     #[arg(short, long)]
     latest: bool,
-    /// name=, id=, status=, exited=, ancestor=, label=, volume= or node=; may be repeated.
+    /// Filter by name=, id=, status=, exited=, ancestor=, label=, volume= or node= (repeatable).
     #[arg(short, long)]
     filter: Vec<String>,
-    /// For example '{{.Names}}', 'table {{.ID}}\t{{.Status}}' or 'json'.
+    /// Output format: 'json' or a Go template, such as '{{.Names}}' or 'table {{.ID}}\t{{.Status}}'.
     #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
     format: Option<String>,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
-    /// Of all namespaces.
+    /// List containers in all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
 }
@@ -176,7 +176,7 @@ pub fn state(pod: &Value, status: &Value, now: Timestamp) -> (&'static str, Stri
         return ("exited", format!("Exited ({code}) {} ago", since(&state["terminated"]["finishedAt"])));
     }
     if is_lost(pod) {
-        return ("unknown", "Unknown: its machine does not answer".into());
+        return ("unknown", "Unknown: its node is unreachable".into());
     }
     if state["running"].is_object() {
         let health =

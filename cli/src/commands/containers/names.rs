@@ -1,6 +1,6 @@
-//! Docker's names of containers and volumes, which may have capitals and `_`, as no object's may.
+//! Maps Docker names of containers and volumes, which may contain capitals and `_`, to valid object names.
 //!
-//! Decides what the object of such a name is called. Objects are found by it: it must not change.
+//! The mapping must not change: existing objects are looked up by it.
 
 use api::containers::NAME;
 use api::names::{NameForm, problem};
@@ -14,7 +14,7 @@ pub fn of_object(name: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     if !name.starts_with(is_plain) || !name.chars().all(|c| is_plain(c) || "_.-".contains(c)) {
         return Err(format!(
-            "{name:?} cannot be a name: write letters and digits, then also '_', '.' and '-'"
+            "invalid name {name:?}: it must start with a letter or digit, and contain only letters, digits, '_', '.' and '-'"
         ));
     }
     // FNV-1a

@@ -1,6 +1,7 @@
-//! A container's ports as text.
+//! Formats a container's published ports.
 //!
-//! Decides which ports form a range: consecutive ones with the same protocol and address, whose host ports are consecutive too.
+//! Consecutive ports are shown as a range if they have the same protocol and address and their host ports are
+//! consecutive too.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
-//! `skein prune` and `skein system prune`.
+//! `skein prune` and `skein system prune`: remove stopped containers and unused data.
 //!
-//! Decides which containers nobody needs. It must not remove what a workload has made.
+//! Pods that belong to a workload are never removed.
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -14,29 +14,31 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Prune {
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     force: bool,
-    /// label=KEY or label=KEY=VALUE.
+    /// Filter by label=KEY or label=KEY=VALUE.
     #[arg(long)]
     filter: Vec<String>,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum System {
-    /// Remove the containers that have ended and the images without a tag.
+    /// Remove stopped containers and unused dangling images.
     Prune {
-        /// All images that no pod and no workload uses.
+        /// Remove all images that no pod or workload uses, not only dangling ones.
         #[arg(short, long)]
         all: bool,
-        /// Also unused volumes that nobody has named.
+        /// Also remove unused anonymous volumes.
         #[arg(long)]
         volumes: bool,
-        /// Do not ask.
+        /// Do not prompt for confirmation.
         #[arg(short, long)]
         force: bool,
+        /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
@@ -45,9 +47,7 @@ pub enum System {
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let filters = Filters::parse(&self.filter, &["label"])?;
-        if !self.force
-            && !output::is_confirmed("This will remove the containers that have ended, on all machines.")?
-        {
+        if !self.force && !output::is_confirmed("This will remove all stopped containers, on all nodes.")? {
             return Ok(());
         }
         let list = client.get(&words::kind("pods")?.path(Some(&self.namespace))).await?;
@@ -68,9 +68,9 @@ impl System {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let System::Prune { all, volumes, force, namespace } = self;
         let warning = format!(
-            "This will remove, on all machines:\n  - the containers that have ended\n  - unused images{}{}",
+            "This will remove, on all nodes:\n  - all stopped containers\n  - unused images{}{}",
             if all { "" } else { " without a tag" },
-            if volumes { "\n  - unused volumes that nobody has named" } else { "" }
+            if volumes { "\n  - unused anonymous volumes" } else { "" }
         );
         if !force && !output::is_confirmed(&warning)? {
             return Ok(());

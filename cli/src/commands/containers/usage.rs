@@ -1,6 +1,6 @@
-//! `skein top` and `skein stats`: what containers do and use.
+//! `skein top CONTAINER` and `skein stats`: the processes and resource usage of containers.
 //!
-//! Decides how figures read: shares of one processor, as with docker, from two looks a second apart.
+//! As in Docker, CPU usage is a percentage of one CPU. It is computed from two samples taken a second apart.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -19,18 +19,21 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Top {
+    /// Container name or ID.
     pub container: String,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     pub namespace: String,
 }
 
 #[derive(Debug, Args)]
 pub struct Stats {
-    /// Names or ids; else all that run.
+    /// Container names or IDs [default: all running containers].
     containers: Vec<String>,
-    /// Once, and not again and again.
+    /// Print one sample and exit.
     #[arg(long)]
     no_stream: bool,
+    /// Namespace to use.
     #[arg(short = 'n', long, default_value = "default")]
     namespace: String,
 }

@@ -1,6 +1,6 @@
-//! What goes into ConfigMaps and Secrets: words, files, directories, files of variables.
+//! Reads the data of ConfigMaps and Secrets from literals, files, directories and env files.
 //!
-//! Decides the key of each piece, and that none is there twice.
+//! Derives the key of each entry, and rejects duplicate keys.
 
 use std::path::{Path, PathBuf};
 
@@ -13,13 +13,13 @@ use crate::commands::CommandError;
 
 #[derive(Debug, Args)]
 pub struct Sources {
-    /// KEY=VALUE
+    /// Add a literal value: KEY=VALUE.
     #[arg(long, value_name = "KEY=VALUE")]
     from_literal: Vec<String>,
-    /// A file, or all files of a directory, by their names; KEY=FILE gives one another.
+    /// Add a file, or every file in a directory, with the file name as key; KEY=FILE sets the key.
     #[arg(long, value_name = "FILE")]
     from_file: Vec<String>,
-    /// A file with lines of NAME=VALUE.
+    /// Add the NAME=VALUE lines of a file.
     #[arg(long, value_name = "FILE")]
     from_env_file: Vec<PathBuf>,
 }
@@ -31,9 +31,9 @@ impl Sources {
     pub fn read(&self) -> Result<Entries, CommandError> {
         let mut entries = Entries::new();
         for text in &self.from_literal {
-            let (key, value) = text
-                .split_once('=')
-                .ok_or_else(|| CommandError::Usage(format!("--from-literal {text:?}: write KEY=VALUE")))?;
+            let (key, value) = text.split_once('=').ok_or_else(|| {
+                CommandError::Usage(format!("invalid --from-literal {text:?}: use KEY=VALUE"))
+            })?;
             entries.push((key.into(), value.into()));
         }
         for text in &self.from_file {
@@ -58,7 +58,7 @@ impl Sources {
         let mut keys: Vec<&String> = entries.iter().map(|(key, _)| key).collect();
         keys.sort();
         match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(CommandError::Usage(format!("the key {:?} is there twice", pair[0]))),
+            Some(pair) => Err(CommandError::Usage(format!("duplicate key {:?}", pair[0]))),
             None => Ok(entries),
         }
     }
@@ -135,8 +135,8 @@ mod tests {
         let kept = secret("s", "Opaque", sources.read().unwrap());
         assert_eq!(kept["data"]["x"], "eT16");
         sources.from_literal.push("A=3".into());
-        assert!(sources.read().unwrap_err().to_string().contains("\"A\" is there twice"));
+        assert!(sources.read().unwrap_err().to_string().contains("duplicate key \"A\""));
         sources.from_literal = vec!["x".into()];
-        assert!(sources.read().unwrap_err().to_string().contains("write KEY=VALUE"));
+        assert!(sources.read().unwrap_err().to_string().contains("use KEY=VALUE"));
     }
 }

@@ -1,6 +1,6 @@
-//! What people look for in a node and in a service, in the order that they know from kubectl.
+//! The `describe` layout for Nodes and Services, in kubectl's field order.
 //!
-//! Decides which fields are shown. It must not ask the agent: what belongs to an object is handed in.
+//! It makes no requests: related objects are passed in.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
-//! A description as text: labelled fields, indented, values of neighbours in one column.
+//! Text layout for `describe`: indented, labelled fields with aligned values.
 //!
-//! Decides the layout. It must not know objects.
+//! It knows nothing about objects.
 
 use serde_json::Value;
 

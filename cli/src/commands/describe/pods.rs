@@ -1,6 +1,6 @@
-//! What people look for in a pod and in what makes pods, in the order that they know from kubectl.
+//! The `describe` layout for pods and workloads, in kubectl's field order.
 //!
-//! Decides which fields are shown. It must not ask the agent: what belongs to an object is handed in.
+//! It makes no requests: related objects are passed in.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Data in, text out.
+//! Tests of the text that `describe` prints for given objects.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
-//! What `get` can make of objects: tables with more or fewer columns, kubectl's JSONPath, columns of one's own.
+//! Output formats of `get`: tables, JSONPath and custom columns.
 //!
-//! Decides how `-o` is written, what stands in further columns, and what comes first. It must not ask the agent anything.
+//! Parses `-o`, fills the additional columns and sorts the rows. It makes no requests.
 
 use std::cmp::Ordering;
 
@@ -30,14 +30,14 @@ impl Shape {
             Some(("custom-columns", columns)) => {
                 let column = |column: &str| {
                     let (title, path) = column.split_once(':').ok_or_else(|| {
-                        format!("{column:?}: write TITLE:PATH, for example NAME:.metadata.name")
+                        format!("invalid column {column:?}: use TITLE:PATH, for example NAME:.metadata.name")
                     })?;
                     Ok((title.to_string(), Path::parse(path)?))
                 };
                 columns.split(',').map(column).collect::<Result<_, String>>().map(Shape::Columns)
             }
             _ => {
-                Err("wide, json, yaml, name, jsonpath=TEMPLATE and custom-columns=TITLE:PATH,… are known"
+                Err("supported formats are wide, json, yaml, name, jsonpath=TEMPLATE and custom-columns=TITLE:PATH,…"
                     .into())
             }
         }
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(columns(&pods(), &own, true), "NAME   N\nb      10\na      9\nc      <none>\n");
         assert_eq!(columns(&pods()[..1], &own, false), "b   10\n");
         assert!(Shape::parse("custom-columns=.metadata.name").unwrap_err().contains("TITLE:PATH"));
-        assert!(Shape::parse("table").unwrap_err().contains("are known"));
+        assert!(Shape::parse("table").unwrap_err().contains("supported formats are"));
     }
 
     #[test]

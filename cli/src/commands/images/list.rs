@@ -1,6 +1,4 @@
-//! `skein images`: which images there are, as docker shows them.
-//!
-//! Decides which are shown and what stands in the columns.
+//! `skein images`: lists and filters images, in Docker's format.
 
 use api::duration::age;
 use api::reference::Reference;
@@ -20,24 +18,24 @@ const WITH_DIGESTS: &str =
 
 #[derive(Debug, Args)]
 pub struct Images {
-    /// Only of this repository, or this image; '*' stands for any part of a name.
+    /// Show only this repository or image; '*' is a wildcard.
     name: Option<String>,
-    /// All images: here there are none that are hidden.
+    /// Accepted for Docker compatibility; no images are hidden.
     #[arg(short, long)]
     all: bool,
-    /// Ids alone.
+    /// Print only IDs.
     #[arg(short, long)]
     quiet: bool,
-    /// With the digests by which registries know them.
+    /// Show digests.
     #[arg(long)]
     digests: bool,
-    /// Whole ids.
+    /// Do not truncate the output.
     #[arg(long)]
     no_trunc: bool,
-    /// For example '{{.Repository}}:{{.Tag}}', 'table {{.ID}}\t{{.Size}}' or 'json'.
+    /// Output format: 'json' or a Go template, such as '{{.Repository}}:{{.Tag}}' or 'table {{.ID}}\t{{.Size}}'.
     #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
     format: Option<String>,
-    /// reference=PATTERN, dangling=true|false, before=IMAGE or since=IMAGE; may be repeated.
+    /// Filter by reference=PATTERN, dangling=true|false, before=IMAGE or since=IMAGE (repeatable).
     #[arg(short, long)]
     filter: Vec<String>,
 }
@@ -137,7 +135,7 @@ impl Filter {
     fn parse(filter: &str, images: &[&Value]) -> Result<Filter, CommandError> {
         let refused = || {
             CommandError::Usage(format!(
-                "there is no filter {filter:?}: write reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
+                "invalid filter {filter:?}: use reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
             ))
         };
         let (name, value) = filter.split_once('=').ok_or_else(refused)?;
@@ -147,8 +145,7 @@ impl Filter {
             ("dangling", "false" | "0") => Ok(Filter::Dangling(false)),
             ("before" | "since", image) => {
                 let found = images.iter().find(|other| is_called(other, image));
-                let found =
-                    found.ok_or_else(|| CommandError::Usage(format!("{filter}: there is no such image")))?;
+                let found = found.ok_or_else(|| CommandError::Usage(format!("{filter}: no such image")))?;
                 let time = text(found, "/metadata/creationTimestamp").into();
                 Ok(Filter::Made { before: name == "before", time })
             }

@@ -1,4 +1,4 @@
-//! `skein load`: an archive from a file or from standard input.
+//! `skein load`: uploads an image archive from a file or standard input.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -20,15 +20,15 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Load {
-    /// The archive, as 'docker save', 'podman save' or 'skopeo copy' write it; standard input if none is given.
+    /// Archive from 'docker save', 'podman save' or 'skopeo copy' [default: standard input].
     file: Option<PathBuf>,
-    /// The same, as docker has it.
+    /// Read the archive from this file.
     #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
     input: Option<PathBuf>,
-    /// Name of the image, where the archive has none or another is wanted.
+    /// Name for the image, overriding any name in the archive.
     #[arg(long)]
     name: Option<String>,
-    /// Names alone.
+    /// Print only image names.
     #[arg(short, long)]
     quiet: bool,
 }
@@ -55,7 +55,7 @@ impl Load {
     async fn load(self, client: &Client) -> Result<Vec<Value>, CommandError> {
         // Before all of a big archive is sent for nothing.
         if let Some(Err(why)) = self.name.as_deref().map(Reference::parse) {
-            return Err(CommandError::Usage(format!("--name cannot be the name of an image: {why}")));
+            return Err(CommandError::Usage(format!("--name is not a valid image name: {why}")));
         }
         let path = self.file.or(self.input).filter(|path| path != Path::new("-"));
         let mut archive = open(path.as_deref()).await?;
@@ -64,7 +64,7 @@ impl Load {
         let mut buffer = vec![0u8; 256 << 10];
         let mut count = archive.read(&mut buffer).await.map_err(failed)?;
         if count == 0 {
-            return Err(CommandError::Usage(format!("{}: there is nothing in it", shown.display())));
+            return Err(CommandError::Usage(format!("{}: the archive is empty", shown.display())));
         }
         // The archive is read once: whether the agent is still starting is asked before.
         client.get("/skein/v1/cluster").await?;
@@ -108,7 +108,7 @@ fn held(image: &Value) -> String {
 async fn open(path: Option<&Path>) -> Result<Box<dyn AsyncRead + Send + Unpin>, CommandError> {
     let Some(path) = path else {
         if std::io::stdin().is_terminal() {
-            let how = "name an archive, 'skein load FILE', or let it come from another command: 'docker save IMAGE | skein load'";
+            let how = "no archive specified: use 'skein load FILE', or a pipe such as 'docker save IMAGE | skein load'";
             return Err(CommandError::Usage(how.into()));
         }
         return Ok(Box::new(tokio::io::stdin()));

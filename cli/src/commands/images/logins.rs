@@ -1,6 +1,7 @@
-//! `skein login` and `logout`: Docker's own file, so that a login there, with podman or skopeo, is one here too.
+//! `skein login` and `logout`: store credentials in Docker's configuration file, so that they are shared with Docker,
+//! Podman and skopeo.
 //!
-//! Decides which credentials go along with a pull or a push: those of the image's registry and its mirrors, and no others.
+//! A pull or push sends only the credentials for the image's registry and its mirrors.
 
 use std::fs;
 use std::io::{self, ErrorKind, IsTerminal, Read, Write};
@@ -25,22 +26,22 @@ const HUB: &str = "https://index.docker.io/v1/";
 
 #[derive(Debug, Args)]
 pub struct Login {
-    /// The registry, as in the names of its images; Docker Hub if none is given.
+    /// Registry host, as it appears in image names [default: Docker Hub].
     server: Option<String>,
-    /// The user's name; asked for if it is not given.
+    /// Username; prompted for if omitted.
     #[arg(short, long)]
     username: Option<String>,
-    /// The password, for everybody on this machine to see.
+    /// Password; visible to other users of this machine, so prefer --password-stdin.
     #[arg(short, long, conflicts_with = "password_stdin")]
     password: Option<String>,
-    /// Take the password from standard input.
+    /// Read the password from standard input.
     #[arg(long, requires = "username")]
     password_stdin: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Logout {
-    /// The registry; Docker Hub if none is given.
+    /// Registry host, as it appears in image names [default: Docker Hub].
     server: Option<String>,
 }
 
@@ -67,7 +68,7 @@ impl Login {
     fn ask(self, known: Option<Credentials>) -> Result<Credentials, CommandError> {
         let has_terminal = io::stdin().is_terminal();
         if !has_terminal && (self.username.is_none() || (self.password.is_none() && !self.password_stdin)) {
-            let how = "standard input is no terminal: name the user with --username, and give the password there with --password-stdin";
+            let how = "standard input is not a terminal: use --username and --password-stdin";
             return Err(CommandError::Usage(how.into()));
         }
         let user = match (self.username, known) {
@@ -83,7 +84,7 @@ impl Login {
         };
         let password = if let Some(password) = self.password {
             output::warn(
-                "others on this machine can see a password that is typed into a command: --password-stdin hides it",
+                "a password on the command line is visible to other users of this machine: use --password-stdin",
             );
             password
         } else if self.password_stdin {
@@ -95,7 +96,7 @@ impl Login {
             terminal::read_hidden()?
         };
         if user.is_empty() || password.is_empty() {
-            return Err(CommandError::Usage("a user name and a password are needed".into()));
+            return Err(CommandError::Usage("a username and a password are required".into()));
         }
         Ok(Credentials { user, password })
     }
@@ -112,7 +113,7 @@ impl Logout {
         for path in podman_files() {
             if Config::read(path.clone()).is_ok_and(|config| !config.entries(&registry).is_empty()) {
                 output::warn(&format!(
-                    "podman has a login of its own in {}: 'podman logout {registry}'",
+                    "podman has its own credentials in {}: remove them with 'podman logout {registry}'",
                     path.display()
                 ));
             }
@@ -134,7 +135,7 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
     for path in docker_file().into_iter().chain(podman_files()) {
         match Config::read(path) {
             Ok(config) => configs.push(config),
-            Err(error) => output::warn(&format!("{error}: what it holds is not used")),
+            Err(error) => output::warn(&format!("{error}: these credentials are ignored")),
         }
     }
     let mut auths = Map::new();
@@ -155,13 +156,13 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
 fn registry(server: Option<&str>) -> Result<String, CommandError> {
     let Some(server) = server else { return Ok("docker.io".into()) };
     let name = host(server);
-    let refused = |why: String| CommandError::Usage(format!("{server:?} cannot be a registry: {why}"));
+    let refused = |why: String| CommandError::Usage(format!("invalid registry {server:?}: {why}"));
     let image = Reference::parse(&format!("{name}/any")).map_err(|why| refused(why.to_string()))?;
     match image.registry() == name {
         true => Ok(name.into()),
-        false => {
-            Err(refused("its name needs a '.' or a port, as in registry.example.org or host:5000".into()))
-        }
+        false => Err(refused(
+            "the name must contain a '.' or a port, as in registry.example.org or host:5000".into(),
+        )),
     }
 }
 
@@ -187,7 +188,7 @@ fn docker_file() -> Result<PathBuf, CommandError> {
     let named = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
     let folder = named.or_else(|| Some(home()?.join(".docker")));
     let folder = folder.ok_or_else(|| {
-        CommandError::Usage("HOME is not set: DOCKER_CONFIG can name the folder for logins".into())
+        CommandError::Usage("HOME is not set: set DOCKER_CONFIG to the directory for credentials".into())
     })?;
     Ok(folder.join("config.json"))
 }
@@ -307,12 +308,12 @@ impl Config {
                 json!({})
             }
             None => {
-                output::warn(&format!("the password is kept unencrypted in {}", self.path.display()));
+                output::warn(&format!("the password is stored unencrypted in {}", self.path.display()));
                 json!({"auth": STANDARD.encode(format!("{user}:{password}"))})
             }
         };
         let auths = self.document.entry("auths").or_insert_with(|| json!({}));
-        let not_good = || CommandError::Usage(format!("{}: auths is no object", self.path.display()));
+        let not_good = || CommandError::Usage(format!("{}: auths is not a JSON object", self.path.display()));
         auths.as_object_mut().ok_or_else(not_good)?.insert(key(registry).into(), entry);
         self.write()
     }
@@ -368,7 +369,8 @@ impl Config {
 /// Runs a credential helper as Docker does; one that fails gives an error of the kind `Other`.
 fn ask_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
     let program = format!("docker-credential-{name}");
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("its helper {program}: {error}"));
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("credential helper {program}: {error}"));
     let mut command = Command::new(&program);
     command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut helper = command.spawn().map_err(named)?;
@@ -436,7 +438,7 @@ mod tests {
         }
         for wrong in ["plain", "", "a b.io", "r.io:x"] {
             let said = registry(Some(wrong)).unwrap_err().to_string();
-            assert!(said.contains("cannot be a registry"), "{said}");
+            assert!(said.contains("invalid registry"), "{said}");
         }
     }
 }

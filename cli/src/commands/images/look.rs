@@ -1,6 +1,4 @@
-//! `skein image inspect` and `skein history`: what an image says of itself.
-//!
-//! Decides which of it is shown, in the form of docker's answers.
+//! `skein image inspect` and `skein history`: show an image's configuration and history in Docker's format.
 
 use api::duration::age;
 use api::tables::bytes;
@@ -20,25 +18,26 @@ const COMMAND_CHARS: usize = 45;
 
 #[derive(Debug, Args)]
 pub struct Inspect {
-    /// Names or ids.
+    /// Image names or IDs.
     #[arg(required = true)]
     images: Vec<String>,
-    /// One field or some, for example '{{.Config.Env}}', '{{json .Config}}' or '{{index .RepoDigests 0}}'.
+    /// Format the output with a Go template, such as '{{.Config.Env}}', '{{json .Config}}' or '{{index .RepoDigests
+    /// 0}}'.
     #[arg(short, long)]
     format: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct History {
-    /// Name or id.
+    /// Image name or ID.
     image: String,
-    /// Whole commands and ids.
+    /// Do not truncate the output.
     #[arg(long)]
     no_trunc: bool,
-    /// Ids alone.
+    /// Print only IDs.
     #[arg(short, long)]
     quiet: bool,
-    /// For example '{{.CreatedBy}}', 'table {{.Size}}\t{{.CreatedBy}}' or 'json'.
+    /// Output format: 'json' or a Go template, such as '{{.CreatedBy}}' or 'table {{.Size}}\t{{.CreatedBy}}'.
     #[arg(long)]
     format: Option<String>,
 }

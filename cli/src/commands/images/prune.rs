@@ -1,6 +1,6 @@
-//! `skein image prune`: images that nobody needs.
+//! `skein image prune`: removes unused images.
 //!
-//! Decides which those are: what pods and the templates of workloads name stays, and what containers are pinned to.
+//! An image is in use if a pod or a workload's template refers to it, or a container is pinned to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,21 +20,18 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Prune {
-    /// All images that no pod and no workload uses, and not only those without a tag.
+    /// Remove all images that no pod or workload uses, not only dangling ones.
     #[arg(short, long)]
     pub all: bool,
-    /// Do not ask.
+    /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub force: bool,
 }
 
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let which = if self.all {
-            "all images that no pod and no workload uses"
-        } else {
-            "all images without a tag that nothing uses"
-        };
+        let which =
+            if self.all { "all images that no pod or workload uses" } else { "all unused dangling images" };
         if !self.force && !output::is_confirmed(&format!("This will remove {which}."))? {
             return Ok(());
         }
@@ -58,7 +55,7 @@ impl Prune {
                 println!("Deleted: {digest}");
             }
         }
-        println!("Total reclaimed space: {} on each machine that has them", bytes(freed));
+        println!("Total reclaimed space: {} on each node that stored them", bytes(freed));
         Ok(())
     }
 }

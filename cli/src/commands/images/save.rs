@@ -1,4 +1,4 @@
-//! `skein save`: images as an archive for docker, podman, skopeo and other clusters.
+//! `skein save`: writes images to an archive for Docker, Podman, skopeo or another cluster.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -13,10 +13,10 @@ use crate::commands::CommandError;
 
 #[derive(Debug, Args)]
 pub struct Save {
-    /// Names or ids.
+    /// Image names or IDs.
     #[arg(required = true)]
     images: Vec<String>,
-    /// The file; standard output if none is given.
+    /// Write to this file [default: standard output].
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
@@ -26,7 +26,7 @@ impl Save {
         let path = format!("/skein/v1/images/save?names={}", escape(&self.images.join(",")));
         let Some(file) = self.output.filter(|file| file != Path::new("-")) else {
             if io::stdout().is_terminal() {
-                let how = "an archive is nothing for a terminal: name a file with -o, or hand it on, 'skein save IMAGE | docker load'";
+                let how = "refusing to write an archive to a terminal: use -o FILE, or a pipe such as 'skein save IMAGE | docker load'";
                 return Err(CommandError::Usage(how.into()));
             }
             let out = io::stdout();
@@ -70,7 +70,7 @@ async fn write(
 ) -> Result<(), CommandError> {
     let mut body = client.stream(path, "application/x-tar").await.map_err(missing)?;
     while let Some(frame) = body.frame().await {
-        let why = |error| format!("the archive ends too early ({error}): the agent's log says why");
+        let why = |error| format!("the archive is truncated ({error}): check the agent's log");
         let frame = frame.map_err(|error| ClientError::Broken(why(error)))?;
         if let Some(bytes) = frame.data_ref() {
             take(bytes)?;

@@ -1,6 +1,6 @@
-//! `skein pull` and `skein push`: an image between the cluster and its registry, layer by layer.
+//! `skein pull` and `skein push`: transfer an image between the cluster and a registry.
 //!
-//! Decides what is shown meanwhile: bars on a terminal, a line for each step elsewhere.
+//! Progress is shown per layer: as bars on a terminal, and as one line per step otherwise.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -19,22 +19,22 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub struct Pull {
-    /// Names of images; without a tag 'latest' is meant.
+    /// Image names; the default tag is 'latest'.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Only the image's name at the end.
+    /// Print only the image name.
     #[arg(short, long)]
     quiet: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Push {
-    /// Name of the image, which begins with its registry; without a tag 'latest' is meant.
+    /// Image name, including its registry; the default tag is 'latest'.
     name: String,
-    /// All tags of the image's repository.
+    /// Push all tags of the repository.
     #[arg(short, long)]
     all_tags: bool,
-    /// Only the image's name at the end.
+    /// Print only the image name.
     #[arg(short, long)]
     quiet: bool,
 }
@@ -138,7 +138,7 @@ impl Push {
 async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> {
     let wanted = full(name)?;
     if familiar_name(&wanted.to_string()) == name {
-        return Err(CommandError::Usage("with --all-tags the name must have no tag".into()));
+        return Err(CommandError::Usage("a tag cannot be used with --all-tags".into()));
     }
     let list = client.get(&words::kind("images")?.path(None)).await?;
     let references =
@@ -151,7 +151,7 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     found.sort();
     match found.is_empty() {
         true => {
-            Err(CommandError::Usage(format!("there is no image of {name}: 'skein tag' gives one that name")))
+            Err(CommandError::Usage(format!("no image found in repository {name}: add one with 'skein tag'")))
         }
         false => Ok(found),
     }
@@ -191,7 +191,7 @@ async fn follow(
         }
         layers.show(&line["layers"]);
     }
-    Err(ClientError::Broken("it did not tell the end".into()).into())
+    Err(ClientError::Broken("the progress stream closed without a result".into()).into())
 }
 
 /// How much of it has gone, with a bar where a line has room for it.

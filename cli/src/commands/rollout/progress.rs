@@ -1,6 +1,4 @@
-//! How far a rollout is, as kubectl says it.
-//!
-//! Decides from one object alone; it must not ask the agent anything.
+//! Computes the progress of a rollout from the workload object, with kubectl's messages. It makes no requests.
 
 use api::Object;
 use serde_json::Value;
@@ -19,7 +17,8 @@ pub fn of(kind: &str, object: &Value) -> Result<Progress, CommandError> {
         return Ok(Progress::Waiting("Waiting for the change to be observed...".into()));
     }
     if kind != "Deployment" && object.text("/spec/updateStrategy/type") == "OnDelete" {
-        let why = "with the update strategy OnDelete nothing rolls out by itself: each pod is updated when you delete it";
+        let why =
+            "the update strategy OnDelete has no automatic rollout: each pod is updated when you delete it";
         return Err(CommandError::Usage(why.into()));
     }
     match kind {

@@ -1,6 +1,6 @@
-//! The versions that a workload can go back to: its ReplicaSets or ControllerRevisions.
+//! The revision history of a workload, from its ReplicaSets or ControllerRevisions.
 //!
-//! Decides which there are, and how to get there. It must not ask the agent anything.
+//! Lists the revisions and builds the patch for a rollback. It makes no requests.
 
 use api::Object;
 use serde_json::{Value, json};
@@ -49,8 +49,8 @@ pub fn wanted(versions: &[Version], revision: i64) -> Result<&Version, CommandEr
     let known: Vec<String> = versions.iter().map(|version| version.revision.to_string()).collect();
     found.ok_or_else(|| {
         CommandError::Usage(match revision {
-            0 => "there is no version before this one".into(),
-            _ => format!("there is no revision {revision}; there are: {}", known.join(", ")),
+            0 => "no previous revision to roll back to".into(),
+            _ => format!("revision {revision} not found; available revisions: {}", known.join(", ")),
         })
     })
 }
@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(wanted(&versions, 2).unwrap().cause.as_deref(), Some("a"));
         assert_eq!(
             wanted(&versions, 3).unwrap_err().to_string(),
-            "there is no revision 3; there are: 2, 9, 10"
+            "revision 3 not found; available revisions: 2, 9, 10"
         );
         assert!(wanted(&versions[..1], 0).is_err());
     }

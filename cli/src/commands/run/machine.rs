@@ -1,6 +1,4 @@
-//! What `skein run` asks of a machine.
-//!
-//! Decides which machine is meant, and which of its ports a container gets where nobody names one.
+//! Selects the node for `skein run`, and allocates host ports that the user did not specify.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -30,10 +28,10 @@ pub async fn chosen(client: &Client, asked: Option<&str>) -> Result<Option<Strin
     let wrong = match items(&nodes["items"]).find(|node| node["metadata"]["name"] == name) {
         Some(node) if items(&node["status"]["conditions"]).any(is_ready) => return Ok(Some(name.into())),
         Some(_) => "is not ready",
-        None => "is no machine of the cluster",
+        None => "is not a node of this cluster",
     };
     Err(CommandError::Usage(format!(
-        "{name} {wrong}: 'skein node ls' lists the machines, '--node any' chooses one"
+        "{name} {wrong}: list the nodes with 'skein node ls', or use '--node any'"
     )))
 }
 
@@ -63,7 +61,8 @@ pub async fn publish(
     let mut free =
         FREE.cycle().skip(first).take(FREE.len()).filter(|port| !taken.contains(&u64::from(*port)));
     for port in ports.iter_mut().filter(|port| port["hostPort"].is_null()) {
-        let none = || CommandError::Usage("no port is left to choose: name one, as in -p 8080:80".into());
+        let none =
+            || CommandError::Usage("no free host port to allocate: specify one, as in -p 8080:80".into());
         port["hostPort"] = json!(free.next().ok_or_else(none)?);
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! The values of `-v`, `--mount` and `--tmpfs`.
+//! Parses the values of `-v`, `--mount` and `--tmpfs`.
 //!
-//! Decides what each option means. An option that cannot be honoured is refused by name, or has a warning.
+//! An unsupported option causes an error or a warning that names it.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -134,7 +134,7 @@ pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
         [target] => (None, *target, ""),
         [source, target] => (Some(*source), *target, ""),
         [source, target, options] => (Some(*source), *target, *options),
-        _ => return Err(format!("-v {text:?} is not a volume: write SOURCE:TARGET or SOURCE:TARGET:ro")),
+        _ => return Err(format!("-v {text:?} is not a valid volume: use SOURCE:TARGET or SOURCE:TARGET:ro")),
     };
     let source = match source {
         None => Source::Anonymous,

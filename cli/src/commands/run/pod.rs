@@ -1,6 +1,6 @@
-//! The pod that the flags of `skein run` ask for.
+//! Translates the flags of `skein run` into a pod, without I/O.
 //!
-//! Decides what docker's words mean in a pod. What a pod has no field for is said by annotations of ours. Pure.
+//! Settings that have no pod field are stored in skein's annotations.
 
 use std::collections::BTreeMap;
 
@@ -136,7 +136,7 @@ fn security(run: &Run) -> Result<Value, String> {
             }
             _ => {
                 return Err(format!(
-                    "--security-opt {option:?}: no-new-privileges and seccomp=unconfined are known"
+                    "unsupported --security-opt {option:?}: use no-new-privileges or seccomp=unconfined"
                 ));
             }
         }
@@ -149,7 +149,7 @@ fn resources(run: &Run) -> Result<Value, String> {
     if let Some(cpus) = &run.cpus {
         let number: f64 = cpus.parse().map_err(|_| format!("--cpus {cpus:?} is not a number such as 1.5"))?;
         if number <= 0.0 || !number.is_finite() {
-            return Err(format!("--cpus {cpus:?} must be more than 0"));
+            return Err(format!("--cpus {cpus:?} must be greater than 0"));
         }
         limits.insert("cpu".into(), json!(format!("{}m", (number * 1000.0).round())));
     }
@@ -165,7 +165,7 @@ fn pull_policy(run: &Run) -> Result<&'static str, String> {
         "always" => Ok("Always"),
         "missing" => Ok("IfNotPresent"),
         "never" => Ok("Never"),
-        other => Err(format!("--pull {other:?}: always, missing and never are known")),
+        other => Err(format!("invalid --pull {other:?}: use always, missing or never")),
     }
 }
 

@@ -1,6 +1,4 @@
-//! A container as it changes, for commands that wait for it.
-//!
-//! Decides what is waited for and what ends a wait. An agent that starts anew does not.
+//! Watches a container's status for commands that wait for it. The watch survives a restart of the agent.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -107,7 +105,7 @@ impl<'a> Standings<'a> {
         loop {
             let why = match self.next().await? {
                 Standing::Refused(why) => why,
-                Standing::Removed => "somebody has removed the container".into(),
+                Standing::Removed => "the container was removed".into(),
                 Standing::Waiting => continue,
                 _ if !self.is_current() => continue,
                 _ if let Some((_, why)) = self.cannot_run() => why,
@@ -143,7 +141,7 @@ impl<'a> Standings<'a> {
             self.is_first = true;
             let _ = tokio::time::timeout(TELLING, self.stopped()).await;
         } else if let Err(error) = containers::delete(self.client, &self.pod.0, true).await {
-            output::warn(&format!("the container is not removed: {error}"));
+            output::warn(&format!("could not remove the container: {error}"));
         }
         Ok(code)
     }
@@ -156,7 +154,7 @@ impl<'a> Standings<'a> {
                 Err(CommandError::Client(ClientError::Broken(_))) if stdin => break,
                 Err(CommandError::Client(ClientError::Broken(_))) => {
                     output::warn(
-                        "an agent has ended: what the container writes until it is back is in 'skein logs' alone",
+                        "an agent stopped: until it is back, the container's output is available only from 'skein logs'",
                     );
                     has_broken = true;
                 }
@@ -167,7 +165,7 @@ impl<'a> Standings<'a> {
                 Standing::Running | Standing::Waiting => {}
                 Standing::Refused(why) => return Err(CommandError::Usage(why)),
                 Standing::Removed => {
-                    return Err(CommandError::Usage("somebody has removed the container".into()));
+                    return Err(CommandError::Usage("the container was removed".into()));
                 }
                 Standing::Ended(code) | Standing::Restarting(code) => {
                     if !has_broken {
@@ -178,7 +176,7 @@ impl<'a> Standings<'a> {
             }
         }
         Err(CommandError::Usage(format!(
-            "the connection to the container is lost: 'skein attach {}' goes on",
+            "lost the connection to the container: reconnect with 'skein attach {}'",
             self.pod.name()
         )))
     }
@@ -222,15 +220,17 @@ pub fn standing(pod: &Value) -> Standing {
     };
     match waiting["reason"].as_str().unwrap_or("") {
         _ if is_lost(pod) => Standing::Refused(format!(
-            "{} does not answer: the container does as it is told once that machine is back; 'skein rm -f' gives it up",
+            "node {} is unreachable: the request takes effect when the node is back; 'skein rm -f' forces the container's removal",
             pod["spec"]["nodeName"].as_str().unwrap_or("")
         )),
         _ if state["running"].is_object() => Standing::Running,
         _ if let Some(code) = code(&state["terminated"]) => Standing::Ended(code),
         _ if let Some(found) = condition(pod, "Unschedulable") => {
-            refused(&found["message"], "no machine takes it")
+            refused(&found["message"], "no node can run the container")
         }
-        _ if pod["status"]["phase"] == "Failed" => refused(&pod["status"]["message"], "it was refused"),
+        _ if pod["status"]["phase"] == "Failed" => {
+            refused(&pod["status"]["message"], "the node rejected the container")
+        }
         "CrashLoopBackOff" => {
             code(&status["lastState"]["terminated"]).map_or(Standing::Waiting, Standing::Restarting)
         }

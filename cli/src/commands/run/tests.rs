@@ -1,4 +1,4 @@
-//! Lines as people type them, and the pods that they make.
+//! Tests of the pods that `skein run` builds from command lines.
 
 use api::containers;
 
@@ -104,14 +104,14 @@ fn a_wrong_flag_says_what_is_right() {
         ("-p 80:x nginx", "8080:80"),
         ("--restart sometimes nginx", "unless-stopped"),
         ("-m lots nginx", "512m"),
-        ("--cpus 0 nginx", "more than 0"),
+        ("--cpus 0 nginx", "greater than 0"),
         ("--env-file none nginx", "not there"),
-        ("--pull often nginx", "always, missing and never"),
+        ("--pull often nginx", "always, missing or never"),
         ("-v my/data:/a nginx", "a path begins with"),
         ("--restart always:3 nginx", "on-failure:3"),
         ("--mount type=bind,src=/none,dst=/a nginx", "does not exist"),
         ("-v /a --tmpfs /a/ nginx", "duplicate mount point /a"),
-        ("--reschedule -v data:/a nginx", "cannot move"),
+        ("--reschedule -v data:/a nginx", "cannot be rescheduled"),
     ] {
         let said = made(line).unwrap_err();
         assert!(said.contains(words), "{line}: {said}");

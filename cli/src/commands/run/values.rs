@@ -1,6 +1,4 @@
-//! The values of docker's flags: ports, sizes, restart policies.
-//!
-//! Decides how each is written, and says what is right where one is wrong.
+//! Parses the values of Docker's flags: ports, sizes and restart policies. Errors show the valid syntax.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +16,7 @@ pub struct Port {
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range.
 pub fn ports(text: &str) -> Result<Vec<Port>, String> {
-    let wrong = || format!("-p {text:?} is not a port: write 8080:80, 127.0.0.1:8080:80 or 53:53/udp");
+    let wrong = || format!("-p {text:?} is not a port mapping: use 8080:80, 127.0.0.1:8080:80 or 53:53/udp");
     let (rest, protocol) = match text.rsplit_once('/') {
         Some((rest, protocol)) if protocol.eq_ignore_ascii_case("udp") => (rest, "UDP"),
         Some((rest, protocol)) if protocol.eq_ignore_ascii_case("tcp") => (rest, "TCP"),
@@ -62,13 +60,13 @@ pub fn ports(text: &str) -> Result<Vec<Port>, String> {
 pub fn hostname(name: &str) -> Result<String, String> {
     match names::of_object(name) {
         Ok(_) if name.len() < 64 => Ok(name.into()),
-        _ => Err(format!("--hostname {name:?}: write at most 63 letters, digits, '_', '.' and '-'")),
+        _ => Err(format!("invalid --hostname {name:?}: use at most 63 letters, digits, '_', '.' and '-'")),
     }
 }
 
 /// `512m`, `1.5g`, `1000` (bytes).
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size: write for example 512m or 2g");
+    let wrong = || format!("{text:?} is not a size: use a value such as 512m or 2g");
     let lower = text.trim().to_ascii_lowercase();
     let number = lower.trim_end_matches("ib").trim_end_matches('b');
     let (number, shift) = match number.chars().last() {
@@ -93,7 +91,7 @@ pub fn restart(text: &str) -> Result<(&'static str, Option<u32>), String> {
             Ok(("OnFailure", Some(count)))
         }
         _ => Err(format!(
-            "--restart {text:?}: no, on-failure, on-failure:3, always and unless-stopped are known"
+            "invalid --restart {text:?}: use no, on-failure, on-failure:3, always or unless-stopped"
         )),
     }
 }
@@ -105,7 +103,8 @@ pub fn host_aliases(texts: &[String]) -> Result<Value, String> {
         let found = text.split_once(['=', ':']);
         let found =
             found.filter(|(_, address)| address.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok());
-        let (name, address) = found.ok_or_else(|| format!("--add-host {text:?}: write NAME:ADDRESS"))?;
+        let (name, address) =
+            found.ok_or_else(|| format!("invalid --add-host {text:?}: use NAME:ADDRESS"))?;
         aliases.push(json!({"ip": address.trim_matches(['[', ']']), "hostnames": [name]}));
     }
     Ok(json!(aliases))

@@ -1,6 +1,6 @@
-//! The volumes of a container's pod: those of its flags, and those that its image declares.
+//! Computes the volumes and claims of a container's pod from its flags and its image, without I/O.
 //!
-//! Decides which claims the pod needs, and that a flag takes precedence over a VOLUME at the same path. Pure.
+//! A flag takes precedence over a VOLUME at the same path.
 
 use std::path::Path;
 
@@ -34,16 +34,16 @@ impl Mounts {
             let mount = mount?;
             match &mount.source {
                 _ if all.has(&mount.target) => {
-                    return Err(format!("duplicate mount point {}: mount one thing there", mount.target));
+                    return Err(format!("duplicate mount point {}: remove one of the mounts", mount.target));
                 }
                 Source::Host { path, must_exist: true } if (around.is_missing)(path) => {
                     return Err(format!(
-                        "--mount: {path} does not exist; make it, or write -v, which makes a directory"
+                        "--mount: {path} does not exist; create it, or use -v, which creates a missing directory"
                     ));
                 }
                 Source::Named(name) if run.reschedule => {
                     return Err(format!(
-                        "volume {name} stays on one machine, so its container cannot move: leave --reschedule out"
+                        "volume {name} is local to one node, so its container cannot be rescheduled: omit --reschedule"
                     ));
                 }
                 _ => all.0.push(mount),

@@ -1,6 +1,4 @@
-//! Go's templates, read.
-//!
-//! Decides what is well formed. It must not know what functions do.
+//! Parses Go templates. It checks only the syntax; functions are evaluated in the parent module.
 
 use std::iter::Peekable;
 
@@ -37,13 +35,13 @@ type Words<'a> = Peekable<std::vec::IntoIter<&'a str>>;
 pub fn parse(mut text: &str) -> Result<Vec<Part>, String> {
     match parts(&mut text, DEPTH_MAX)? {
         (parts, None) => Ok(parts),
-        (_, Some(word)) => Err(format!("an '{word}' has no 'range' or 'if'")),
+        (_, Some(word)) => Err(format!("'{word}' without a matching 'range' or 'if'")),
     }
 }
 
 /// Up to the `end` or `else` that is given with them.
 fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a str>), String> {
-    let depth = depth.checked_sub(1).ok_or("too many blocks lie in each other")?;
+    let depth = depth.checked_sub(1).ok_or("blocks are nested too deeply")?;
     let plain = |text: &str| Part::Text(text.replace("\\t", "\t").replace("\\n", "\n"));
     let mut all = Vec::new();
     while let Some((before, from)) = rest.split_once("{{") {
@@ -62,7 +60,7 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
                 let (other, last) =
                     if last == Some("else") { parts(rest, depth)? } else { (Vec::new(), last) };
                 if last != Some("end") {
-                    return Err(format!("a '{word}' has no {{{{end}}}}"));
+                    return Err(format!("'{word}' without a matching {{{{end}}}}"));
                 }
                 all.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
             }
@@ -77,9 +75,7 @@ fn term(text: &str) -> Result<Term, String> {
     let mut words = words(text).into_iter().peekable();
     let term = pipeline(&mut words, DEPTH_MAX).filter(|_| words.next().is_none());
     term.ok_or_else(|| {
-        format!(
-            "{text:?} is not understood: write {{{{.Field}}}}, {{{{json .Field}}}} or {{{{index .Field 0}}}}"
-        )
+        format!("cannot parse {text:?}: use {{{{.Field}}}}, {{{{json .Field}}}} or {{{{index .Field 0}}}}")
     })
 }
 

@@ -1,6 +1,4 @@
-//! The new binary: out of the file that was named, into an image.
-//!
-//! Decides what counts as a binary of skein.
+//! Extracts the new skein binary from the given file, verifies it, and wraps it in an image.
 
 use std::fs::Permissions;
 use std::io::{self, Read, Write};

@@ -1,0 +1,153 @@
+//! Adds to clap's definitions what they cannot express: command groups in `skein --help`, and examples.
+//!
+//! The tests check both tables against the definitions, and generate `docs/cli.md`.
+
+#[cfg(test)]
+mod reference;
+
+use clap::{Command, CommandFactory};
+
+use super::Skein;
+
+/// The headings of `skein --help`, each with the names of its commands.
+const GROUPS: &[(&str, &str)] = &[
+    (
+        "Cluster commands",
+        "init join token cluster node cordon uncordon drain taint info doctor upgrade kubeconfig auth agent",
+    ),
+    (
+        "Workload commands",
+        "apply create get describe delete edit patch set label annotate scale rollout diff events top explain",
+    ),
+    (
+        "Container commands",
+        "run ps logs exec attach cp start stop restart kill rm wait port inspect stats prune container volume",
+    ),
+    (
+        "Image commands",
+        "build images pull push tag rmi load save history commit login logout image builder registry repository user",
+    ),
+    ("Network commands", "network expose port-forward address-pool"),
+    ("Other commands", "system completion man version"),
+];
+
+/// Commands, each with the arguments of its examples.
+const EXAMPLES: &[(&str, &[&str])] = &[
+    ("init", &["--name host1"]),
+    ("join", &["192.0.2.11 --token TOKEN"]),
+    ("doctor", &["", "192.0.2.11"]),
+    ("upgrade", &["skein_*.deb"]),
+    ("kubeconfig", &["--merge"]),
+    ("cluster backup", &["cluster.skein-backup"]),
+    ("cluster restore", &["cluster.skein-backup --recovery-key key.txt"]),
+    ("node drain", &["host2", "host2 --timeout 10m"]),
+    ("taint", &["nodes host2 only=databases:NoSchedule", "nodes host2 only-"]),
+    ("auth can-i", &["create pods"]),
+    ("apply", &["-f web.yaml", "-f manifests/ --dry-run"]),
+    ("create deployment", &["web --image=nginx --replicas=3"]),
+    ("create secret generic", &["db --from-file=password.txt"]),
+    ("get", &["pods -o wide", "deployments,services -A"]),
+    ("describe", &["pod web-5d4f9c8b7-x2x9l"]),
+    ("delete", &["deployment web", "-f web.yaml"]),
+    ("set image", &["deployment/web nginx=nginx:1.27"]),
+    ("label", &["pod/web tier=front old-"]),
+    ("scale", &["deployment/web --replicas=3"]),
+    ("rollout status", &["deployment/web"]),
+    ("rollout undo", &["deployment/web --to-revision=2"]),
+    ("diff", &["-f web.yaml", "web"]),
+    ("top", &["nodes", "pods -A --sort-by=memory"]),
+    ("explain", &["deployment.spec.strategy"]),
+    ("run", &["-d --name web -p 8080:80 nginx", "--rm -it alpine sh"]),
+    ("ps", &["-a --filter status=exited"]),
+    ("logs", &["-f deployment/web", "--tail 20 web"]),
+    ("exec", &["-it web sh"]),
+    ("cp", &["web:/etc/hosts hosts"]),
+    ("wait", &["--for=condition=Ready pod/web"]),
+    ("volume create", &["data"]),
+    ("build", &["-t web:1 ."]),
+    ("pull", &["nginx:1.27"]),
+    ("push", &["registry.example.org/web:1"]),
+    ("commit", &["web web:2"]),
+    ("network create", &["shop"]),
+    ("expose", &["deployment web --port=80"]),
+    ("port-forward", &["deployment/web 8080:80"]),
+    ("address-pool add", &["192.0.2.100-192.0.2.120"]),
+];
+
+/// The command line's definition, with groups and examples.
+pub fn command() -> Command {
+    let command = with_examples(Skein::command(), "");
+    let template = template(&command);
+    command.help_template(template)
+}
+
+/// `path` is the command's words after `skein`.
+fn with_examples(mut command: Command, path: &str) -> Command {
+    if let Some((_, examples)) = EXAMPLES.iter().find(|(name, _)| *name == path) {
+        let lines: Vec<String> =
+            examples.iter().map(|rest| format!("  skein {path} {rest}").trim_end().to_string()).collect();
+        command = command.after_help(format!("Examples:\n{}", lines.join("\n")));
+    }
+    command.mut_subcommands(|child| {
+        let path = format!("{path} {}", child.get_name());
+        with_examples(child, path.trim_start())
+    })
+}
+
+/// The layout of `skein --help`. clap itself lists all subcommands under one heading.
+fn template(root: &Command) -> String {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+    let mut text = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        text += &format!("\n{header}{heading}:{header:#}\n");
+        for command in names.split(' ').filter_map(|name| root.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let aliases: Vec<&str> = command.get_visible_aliases().collect();
+            let aliases =
+                if aliases.is_empty() { String::new() } else { format!(" [alias: {}]", aliases.join(", ")) };
+            text += &format!("  {literal}{:width$}{literal:#}  {about}{aliases}\n", command.get_name());
+        }
+    }
+    text += &format!("\n{header}Options:{header:#}\n");
+    text + "{options}\n\nRun 'skein COMMAND --help' or 'skein help COMMAND' for more information on a command."
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::line;
+    use super::*;
+
+    #[test]
+    fn every_command_is_in_exactly_one_group() {
+        let root = Skein::command();
+        let mut defined: Vec<&str> =
+            root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        defined.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, defined, "GROUPS must list every command once");
+    }
+
+    #[test]
+    fn help_lists_commands_under_their_headings() {
+        let help = command().render_help().to_string();
+        for part in ["Usage: skein", "Cluster commands:\n  init ", "Image commands:\n  build ", "--socket"] {
+            assert!(help.contains(part), "{part:?} is missing from:\n{help}");
+        }
+    }
+
+    #[test]
+    fn every_example_is_shown_and_parses() {
+        let root = command();
+        for (path, examples) in EXAMPLES {
+            let command = path.split(' ').fold(&root, |at, name| at.find_subcommand(name).expect(path));
+            let shown = command.get_after_help().expect(path).to_string();
+            assert_eq!(shown.lines().count(), 1 + examples.len(), "{shown}");
+            for example in shown.lines().skip(1) {
+                let parsed = line::parse(example.split_whitespace().skip(1).map(Into::into).collect());
+                assert!(parsed.is_ok(), "{example}: {parsed:?}");
+            }
+        }
+    }
+}

@@ -142,7 +142,7 @@ check_removal() {
     local before
     alone 'bash install.sh skein_*.deb'
     before=$(sleeper)
-    expect "removal: a member refuses" "$(on 3 'apt-get purge -y skein 2>&1' | grep -o 'nothing was removed')" "nothing was removed"
+    expect "removal: a member refuses" "$(on 3 'apt-get purge -y skein 2>&1' | grep -o 'the package was not removed')" "the package was not removed"
     expect "removal: its container and agent" "$(sleeper) $(on 3 systemctl is-active skein)" "$before active"
     quietly 3 'mkdir -p /var/lib/skein/backups && skein cluster backup /var/lib/skein/backups/last && systemctl stop skein && skein node reset --yes'
     quietly 3 'systemctl start skein && apt-get remove -y skein'

@@ -50,7 +50,7 @@ fn a_log_that_breaks_off_is_no_success(world: &World) {
     world.until("it shows it", || typed.stdout() == "one\n");
     world.host(1).kill_agent(Signal::SIGKILL).unwrap();
     let output = typed.wait(END).unwrap();
-    assert!(output.end == End::Code(1) && output.stderr.contains("c runs on"), "{output:?}");
+    assert!(output.end == End::Code(1) && output.stderr.contains("c is still running"), "{output:?}");
 }
 
 fn a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(world: &World) {
@@ -289,7 +289,7 @@ fn a_command_whose_reader_has_gone_ends_quietly(world: &World) {
         }
     }
     let full = world.fails(0, &["sh", "-c", "skein get pods >/dev/full"]);
-    assert!(full.contains("the output could not be written: no storage space"), "{full}");
+    assert!(full.contains("cannot write the output: no storage space"), "{full}");
     world.run(0, &["skein", "delete", "pod", "chatty", "--force"]);
 }
 

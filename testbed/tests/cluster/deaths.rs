@@ -67,12 +67,12 @@ fn many_deaths_at_once_hold_replacing_back_over_a_change_of_leader_until_they_ar
     assert_eq!(on_dead(), held, "and still holds the same pods");
     // Anyone may release it.
     let other = (0..4).find(|index| Some(world.host(*index).name()) != leader(&world, 3).as_deref()).unwrap();
-    assert_eq!(world.run(other, &["skein", "node", "confirm-dead"]).trim(), "Replacing goes on.");
+    assert_eq!(world.run(other, &["skein", "node", "confirm-dead"]).trim(), "Eviction resumed.");
     world.until("everything runs on the living", || {
         world.running(3, "web").len() == 14 && on_dead().is_empty()
     });
     assert!(!world.run(3, &["skein", "cluster", "status"]).contains("confirm-dead"));
-    assert!(world.run(other, &["skein", "node", "confirm-dead"]).contains("the brake is not on"));
+    assert!(world.run(other, &["skein", "node", "confirm-dead"]).contains("Eviction is not paused"));
 }
 
 #[test]

@@ -307,7 +307,7 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     let shown = || world.host(other).run(recover).unwrap().stdout;
     world.until("it runs on and says why", || {
         let text = shown();
-        text.contains("could not begin") && text.contains("No space left on device")
+        text.contains("could not start the recovery") && text.contains("No space left on device")
     });
     assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "what was half made is gone");
     free(&world, other);

@@ -46,7 +46,7 @@ pub fn files_are_applied_read_back_and_deleted_as_people_save_them(world: &World
         "configmap/s1 created\n",
         "configmap/s2 created\n",
         "deployment.apps/octal created\n",
-        "error: not everything was applied\n",
+        "error: some resources could not be applied\n",
     ] {
         assert!(code == 1 && said.contains(words), "{words}: {said}");
     }
@@ -94,7 +94,7 @@ pub fn files_are_applied_read_back_and_deleted_as_people_save_them(world: &World
     );
     let (code, said) = skein("skein delete -n files --ignore-not-found -f files");
     assert!(
-        code == 1 && said.contains("\"Gateway\"") && said.contains("not everything was deleted"),
+        code == 1 && said.contains("\"Gateway\"") && said.contains("some resources could not be deleted"),
         "{said}"
     );
     let left = world.run(0, &["skein", "get", "-n", "files", "configmaps,deployments", "-o", "name"]);

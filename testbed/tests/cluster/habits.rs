@@ -30,7 +30,7 @@ pub fn things_are_found_by_their_names_alone(world: &World) {
     assert!(status.ends_with("deployment \"front\" successfully rolled out\n"), "{status}");
     assert_eq!(typist.says("scale front --replicas=2"), "deployment.apps/front scaled\n");
     assert!(typist.says("describe front").contains("2 desired"));
-    assert!(typist.fails("scale lone --replicas=2").contains("is called \"lone\""), "a pod has no replicas");
+    assert!(typist.fails("scale lone --replicas=2").contains("named \"lone\""), "a pod has no replicas");
     world.until("it runs", || typist.says("get pod lone --no-headers").contains("Running"));
     assert_eq!(typist.says("exec lone echo -n a"), "a", "without --");
     assert_eq!(typist.says("logs lone --since=1h --tail=1"), "two\n");
@@ -59,8 +59,8 @@ pub fn what_is_there_is_changed_by_words(world: &World) {
     apply.stdin(app("shop", 1).to_string()).ok().unwrap();
     let shop = |path: &str| typist.says(&format!("get deploy shop -o jsonpath='{{{path}}}'"));
     typist.says("label shop tier=front");
-    assert_eq!(typist.says("label deploy/shop tier=front"), "deployment.apps/shop is so already\n");
-    assert!(typist.fails("label shop tier=back").contains("has tier=front: --overwrite"));
+    assert_eq!(typist.says("label deploy/shop tier=front"), "deployment.apps/shop unchanged\n");
+    assert!(typist.fails("label shop tier=back").contains("has tier=front: use --overwrite"));
     typist.says("label shop tier- x/y=z");
     typist.says("annotate deploy -l x/y=z note='two words'");
     assert_eq!(shop(".metadata.labels"), r#"{"x/y":"z"}"#);
@@ -69,7 +69,11 @@ pub fn what_is_there_is_changed_by_words(world: &World) {
     typist.says(
         "patch shop --type json -p '[{\"op\": \"replace\", \"path\": \"/spec/replicas\", \"value\": 0}]'",
     );
-    assert!(typist.fails("set image shop d=small:2").contains("no container \"d\"; there is c"));
+    assert!(
+        typist
+            .fails("set image shop d=small:2")
+            .contains("container \"d\" not found; available containers: c")
+    );
     typist.says("set image shop c=small:2");
     typist.says("set env shop A=1 B=2");
     typist.says("set env shop A-");
@@ -87,7 +91,7 @@ pub fn what_is_there_is_changed_by_words(world: &World) {
     assert_eq!(shop(&format!("{container}.image")), "small:3");
     assert!(edit("s/nothing/else/").stdout.contains("no changes made"));
     let refused = edit("s/replicas: 0/replicas: many/").stderr;
-    let (_, file) = refused.split_once("what you wrote is in ").expect(&refused);
+    let (_, file) = refused.split_once("your changes are saved in ").expect(&refused);
     let kept = world.run(0, &["cat", file.split(':').next().unwrap()]);
     assert!(kept.contains("replicas: many"), "{kept}");
     world.run(0, &["skein", "delete", "namespace", "changed"]);

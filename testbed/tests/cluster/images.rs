@@ -81,7 +81,7 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("l/layer.tar".into(), largest.1.clone()),
     ]);
     vec![
-        ("empty", Vec::new(), "there is nothing in it"),
+        ("empty", Vec::new(), "the archive is empty"),
         ("cut in the first header", good[..100].to_vec(), "corrupted or truncated"),
         ("cut in the layer", good[..size / 2].to_vec(), "corrupted or truncated"),
         ("cut near the end", good[..good.len() - 2048].to_vec(), "; recreate"),

@@ -118,6 +118,6 @@ fn differences_are_named(world: &World) {
     world.until("it is named", || {
         sh(world, 2, "echo 0 > /proc/sys/net/ipv4/ip_forward");
         check().stdout
-            == "host1: as it should be\nhost2: as it should be\nhost3: node: net.ipv4.ip_forward is not 1\n"
+            == "host1: matches the cluster state\nhost2: matches the cluster state\nhost3: node: net.ipv4.ip_forward is not 1\n"
     });
 }

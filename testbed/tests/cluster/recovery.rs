@@ -57,9 +57,9 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     };
     let words = with(&[]);
     let shown = world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(shown.contains("this log") && shown.contains("Nothing was done"), "{shown}");
+    assert!(shown.contains("this log") && shown.contains("Nothing was changed"), "{shown}");
     for words in
-        [world.host(survivor).name(), world.host(other).name(), "not known to be confirmed", "May be missing"]
+        [world.host(survivor).name(), world.host(other).name(), "not known to be committed", "May be missing"]
     {
         assert!(shown.contains(words), "{words} in {shown}");
     }
@@ -160,7 +160,7 @@ fn the_newest_log_wins_wherever_the_order_is_given_and_what_nobody_confirmed_is_
         shown.success() && shown.stdout.contains(name(leader)) && shown.stdout.contains(name(stale))
     });
     let shown = world.run(stale, &recover);
-    let kept = format!("all of {}'s log, ", name(leader));
+    let kept = format!("all of {}'s log, including ", name(leader));
     let unconfirmed = shown.split(&kept).nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     assert!(unconfirmed.parse::<u64>().unwrap() >= 1, "{shown}");
     world.run(stale, &recover.iter().copied().chain(["--yes"]).collect::<Vec<_>>());
@@ -325,7 +325,7 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
     world.until("it answers", || world.status(2).is_some());
     assert!(world.fails(2, &recover).contains("host2 was asked to start"));
     let declared = ["skein", "cluster", "recover", "--lost", "host1", "--lost", "host2"];
-    assert!(world.run(2, &declared).contains("Nothing was done"), "unless it is lost too");
+    assert!(world.run(2, &declared).contains("Nothing was changed"), "unless it is lost too");
     world.host(1).start_agent().unwrap();
     world.until("one new epoch", || {
         (1..3).all(|index| {

@@ -30,7 +30,7 @@ pub fn a_deployment_goes_back_waits_and_starts_anew(world: &World) {
     assert!(again.contains("skipped rollback"), "{again}");
     rollout("pause");
     assert!(world.fails(0, &["skein", "rollout", "undo", "deployment/back"]).contains("resume"));
-    assert!(world.fails(0, &["skein", "rollout", "pause", "deployment/back"]).contains("paused already"));
+    assert!(world.fails(0, &["skein", "rollout", "pause", "deployment/back"]).contains("already paused"));
     rollout("resume");
     let pods = || world.pods(0, "back");
     let before = pods();

@@ -32,7 +32,7 @@ pub fn files_ports_and_first_processes_of_a_pod_are_reached_from_another_machine
         skein cp reached:/tmp/new . 2>&1; cat new/b/c; skein exec reached readlink /tmp/new/b/link
         ! skein cp reached:/none there";
     let said = world.run(0, &["sh", "-c", script]);
-    assert!(said.contains("one\nc\n") && said.contains("link is no plain file: left out"), "{said}");
+    assert!(said.contains("one\nc\n") && said.contains("link: not a regular file"), "{said}");
     let forward = world.host(0).spawn(["skein", "port-forward", "pod/reached", ":8080"]).unwrap();
     world.until("it listens", || forward.stdout().contains(" -> 8080\n"));
     let said = forward.stdout();

@@ -3,6 +3,7 @@
 //! Terminated pods are kept. [`outcome`] determines when the Job has finished.
 
 mod indexed;
+pub mod marks;
 mod outcome;
 mod policy;
 pub mod retries;

@@ -53,7 +53,7 @@ use jiff::Timestamp;
 use raft_store::{Change, Entry, Version, View};
 
 pub use draft::{Answer, Batch};
-pub use job::tracking as job_tracking;
+pub use job::marks as job_tracking;
 pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::directory;

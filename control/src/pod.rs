@@ -24,6 +24,21 @@ pub enum Phase {
     Failed,
 }
 
+/// How long a pod tolerates a taint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Toleration {
+    None,
+    Seconds(i64),
+    Forever,
+}
+
+impl From<Option<&Value>> for Toleration {
+    fn from(toleration: Option<&Value>) -> Toleration {
+        let Some(toleration) = toleration else { return Toleration::None };
+        toleration["tolerationSeconds"].as_i64().map_or(Toleration::Forever, Toleration::Seconds)
+    }
+}
+
 /// What a pod asks of its node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Requests {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::draft::Flights;
 use super::index::{Known, World, carries, owner_uids};
-use super::job::tracking;
+use super::job::marks;
 use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodFacts;
@@ -164,7 +164,7 @@ pub fn affect(
         // It may no longer adopt an ownerless pod that kept its finalizer for it.
         "Job" => {
             let pods = world.pods_alone(known.object.namespace());
-            let tracked = pods.filter(|(_, pod)| tracking::is_tracked(&pod.object));
+            let tracked = pods.filter(|(_, pod)| marks::is_tracked(&pod.object));
             queue.extend(tracked.map(|(key, _)| Work::Collect(key.clone())));
         }
         _ => {}
@@ -182,8 +182,7 @@ pub fn affect(
 fn concerned(world: &World, key: &ObjectKey, known: &Known, queue: &mut Queue) {
     let object = &known.object;
     let has_owners = !object.list("/metadata/ownerReferences").is_empty();
-    if has_owners || tracking::is_tracked(object) || (object.is_deleting() && !object.finalizers().is_empty())
-    {
+    if has_owners || marks::is_tracked(object) || (object.is_deleting() && !object.finalizers().is_empty()) {
         queue.insert(Work::Collect(key.clone()));
     }
     for owner in owner_uids(object) {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::conditions::{self, Condition};
 use super::index::Known;
 use super::key::ObjectKey;
+use super::pod::Toleration;
 use super::removal;
 use super::scheduler::tolerates;
 use super::step::{Context, Step};
@@ -21,21 +22,6 @@ pub fn clears(node: &Object) -> bool {
 
 fn is_clearing(taint: &Value) -> bool {
     taint["effect"] == "NoExecute"
-}
-
-/// How long a pod tolerates a taint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Toleration {
-    None,
-    Seconds(i64),
-    Forever,
-}
-
-impl From<Option<&Value>> for Toleration {
-    fn from(toleration: Option<&Value>) -> Toleration {
-        let Some(toleration) = toleration else { return Toleration::None };
-        toleration["tolerationSeconds"].as_i64().map_or(Toleration::Forever, Toleration::Seconds)
-    }
 }
 
 /// The first matching toleration applies.

@@ -15,8 +15,8 @@ use crate::health::UNREACHABLE;
 use crate::index::World;
 use crate::job::retries::would_replace;
 use crate::key::{ObjectKey, row};
+use crate::pod::Toleration;
 use crate::scheduler::{NodeFacts, tolerates};
-use crate::taints::Toleration;
 use crate::volumes::directory::claim_name;
 
 /// A source of objects.

@@ -7,8 +7,8 @@ use api::indexes::Indexes;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::marks;
 use super::policy::Verdict;
-use super::tracking;
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -55,7 +55,7 @@ impl Progress {
         let history: BTreeMap<i64, (i64, i64)> =
             job.annotation(HISTORY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         // The annotation may have been copied from another Job, whose status was not.
-        let history = history.into_iter().filter(|_| tracking::is_incremental(job));
+        let history = history.into_iter().filter(|_| marks::is_incremental(job));
         let failures =
             history.map(|(index, (counted, ignored))| (index, Failures { counted, ignored, last: None }));
         Some(Progress {
@@ -73,7 +73,7 @@ impl Progress {
         let open = self.failures.iter().filter(|(index, _)| self.limit.is_some() && !self.is_over(**index));
         let history: BTreeMap<i64, (i64, i64)> =
             open.map(|(index, failures)| (*index, (failures.counted, failures.ignored))).collect();
-        if !history.is_empty() && tracking::is_incremental(job) {
+        if !history.is_empty() && marks::is_incremental(job) {
             job.set_annotation(HISTORY, &json!(history).to_string());
         } else if let Some(annotations) =
             job.metadata_mut().get_mut("annotations").and_then(Value::as_object_mut)

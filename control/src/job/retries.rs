@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::indexed::Progress;
 use super::policy::{self, Verdict};
-use super::{outcome, tracking};
+use super::{marks, outcome};
 
 /// Whether the Job would start a replacement if this running pod were lost now. A suspended Job does so when it is resumed.
 pub fn would_replace(job: &Object, pod: &Object) -> bool {
@@ -15,8 +15,8 @@ pub fn would_replace(job: &Object, pod: &Object) -> bool {
         return false;
     }
     // A terminating pod without the finalizer is already counted, or exempt because its Job deleted it.
-    let counts = !pod.is_deleting() || tracking::is_tracked(pod);
-    let lost = tracking::disrupted(pod, "");
+    let counts = !pod.is_deleting() || marks::is_tracked(pod);
+    let lost = marks::disrupted(pod, "");
     let verdict = if counts { policy::judge(job, &lost) } else { Verdict::Ignore };
     let failed = job.int("/status/failed") + i64::from(verdict != Verdict::Ignore);
     if matches!(verdict, Verdict::FailJob(_)) || failed > outcome::backoff_limit(job) {

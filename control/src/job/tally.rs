@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::indexed::Progress;
 use super::policy::{self, Verdict};
-use super::tracking;
+use super::{marks, tracking};
 use crate::conditions;
 use crate::index::Known;
 use crate::key::ObjectKey;
@@ -43,9 +43,9 @@ pub struct Pods<'a> {
 impl<'a> Pods<'a> {
     pub fn gather(cx: &Context<'a>, job: &'a Known, step: &mut Step) -> Pods<'a> {
         let mut pods = Pods { progress: Progress::read(&job.object), ..Pods::default() };
-        if !tracking::is_incremental(&job.object) {
+        if !marks::is_incremental(&job.object) {
             let finished = cx.world.pods_of(job.object.uid()).filter(|(_, _, pod)| pod.ended());
-            for (_, known, pod) in finished.filter(|(_, known, _)| !tracking::is_tracked(&known.object)) {
+            for (_, known, pod) in finished.filter(|(_, known, _)| !marks::is_tracked(&known.object)) {
                 pods.count(&job.object, &known.object, pod.phase == Phase::Succeeded);
             }
         }
@@ -66,13 +66,13 @@ impl<'a> Pods<'a> {
             self.restarts += restarts(&known.object);
             return self.active.push((key, known, pod));
         }
-        let is_terminating = !is_lost && !tracking::has_stopped(&known.object, pod);
+        let is_terminating = !is_lost && !marks::has_stopped(&known.object, pod);
         let is_awaited = is_terminating && super::awaits_termination(job);
         self.terminating += i64::from(is_terminating);
         if is_awaited {
             self.progress.iter_mut().for_each(|progress| progress.reserve(&known.object));
         }
-        let is_tracked = tracking::is_tracked(&known.object);
+        let is_tracked = marks::is_tracked(&known.object);
         if !step.has_room() {
             self.backlog += i64::from(is_tracked || (is_lost && !pod.deleting));
         } else if !is_tracked {
@@ -81,7 +81,7 @@ impl<'a> Pods<'a> {
             }
         } else if is_awaited {
             step.put_changed(key, known, tracking::annotated(cx, known, pod).object);
-        } else if is_lost || tracking::is_interrupted(&known.object, pod) {
+        } else if is_lost || marks::is_interrupted(&known.object, pod) {
             let known = tracking::annotated(cx, known, pod);
             self.count(job, &known.object, false);
             tracking::release(cx, key, &known, step);

@@ -1,4 +1,4 @@
-//! The finalizer that keeps a Job's pod until it is counted.
+//! Adds and removes the finalizer that keeps a Job's pod until it is counted.
 //!
 //! The count and the removal of the finalizer are one transaction, so no pod is counted twice or missed.
 
@@ -7,64 +7,16 @@ use api::{Object, keys};
 use raft_store::Version;
 use serde_json::json;
 
-use crate::conditions::{self, Condition};
+use super::marks::{FINALIZER, MARKER, disrupted, has_stopped, interrupt, is_tracked};
+use crate::conditions;
 use crate::index::Known;
 use crate::key::{ObjectKey, Uid};
 use crate::pod::PodFacts;
 use crate::step::{Context, Step};
 use crate::{garbage, nodes, queue, removal, template};
 
-/// The finalizer of a pod that its Job has not counted yet.
-pub const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// Annotation of a pod that was deleted before it finished. The phase cannot show this: a program may exit with 0 on SIGTERM.
-const INTERRUPTED: &str = "skein.dev/interrupted";
-/// Its value after a forced deletion, which does not wait for the node.
-const FORCED: &str = "forced";
-const DISRUPTION: &str = "DisruptionTarget";
 /// An older leader would never remove the finalizer.
 const TRACKING: Version = Version(5);
-/// The status field that marks a Job whose counts are incremental. It is always empty, because counting is atomic.
-const MARKER: &str = "uncountedTerminatedPods";
-
-/// Whether a pod has yet to be counted.
-pub fn is_tracked(pod: &Object) -> bool {
-    pod.finalizers().contains(&FINALIZER)
-}
-
-/// Records on an unfinished pod that it is being deleted.
-pub fn interrupt(pod: &mut Object, is_forced: bool) {
-    if is_tracked(pod) && (is_forced || pod.annotation(INTERRUPTED).is_none()) {
-        pod.set_annotation(INTERRUPTED, if is_forced { FORCED } else { "deleted" });
-    }
-}
-
-/// Whether a pod was deleted or evicted before it finished.
-pub(super) fn is_interrupted(pod: &Object, facts: &PodFacts) -> bool {
-    facts.deleting
-        && (!facts.ended() || pod.annotation(INTERRUPTED).is_some() || conditions::holds(pod, DISRUPTION))
-}
-
-/// Whether there is no need to wait for a terminating pod. One that never started reaches no final phase: for that one, its node
-/// reports that it has seen the deletion and runs no container.
-pub(super) fn has_stopped(pod: &Object, facts: &PodFacts) -> bool {
-    if facts.ended() || facts.node.is_empty() || pod.annotation(INTERRUPTED) == Some(FORCED) {
-        return true;
-    }
-    let lists = ["/status/containerStatuses", "/status/initContainerStatuses"];
-    let runs =
-        lists.iter().flat_map(|list| pod.list(list)).any(|status| !status["state"]["running"].is_null());
-    !runs && pod.int("/status/observedGeneration") >= pod.generation().max(1)
-}
-
-/// The pod with the condition that a `podFailurePolicy` matches for a lost node.
-pub(crate) fn disrupted(pod: &Object, time: &str) -> Object {
-    let mut pod = pod.clone();
-    if !conditions::holds(&pod, DISRUPTION) {
-        let (reason, message) = ("DeletionByPodGC", "The pod's node is not ready");
-        conditions::set(&mut pod, &Condition { name: DISRUPTION, status: "True", reason, message }, time);
-    }
-    pod
-}
 
 /// An interrupted pod with what is known about the interruption. It is a disruption if the node is lost, unreachable or shutting down.
 pub(super) fn annotated(cx: &Context<'_>, known: &Known, facts: &PodFacts) -> Known {
@@ -76,11 +28,6 @@ pub(super) fn annotated(cx: &Context<'_>, known: &Known, facts: &PodFacts) -> Kn
     }
     interrupt(&mut known.object, false);
     known
-}
-
-/// Whether the Job's status counts exactly the pods that lost their finalizer. Otherwise finished pods are counted by listing them.
-pub(super) fn is_incremental(job: &Object) -> bool {
-    job.0["status"][MARKER].is_object()
 }
 
 /// Switches a Job to incremental counts. All its active pods must have the finalizer.

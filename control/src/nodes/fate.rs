@@ -12,9 +12,8 @@ use crate::fencing::{self, LEASE_SECONDS, Record, policy};
 use crate::health::{self, Health};
 use crate::index::Known;
 use crate::key::ObjectKey;
-use crate::pod::{Phase, PodFacts};
+use crate::pod::{Phase, PodFacts, Toleration};
 use crate::step::Context;
-use crate::taints::Toleration;
 
 /// How long a Job's last attempt outlives contact with its node. Giving it up fails the Job, so a short partition must not.
 const LAST_ATTEMPT_SECONDS: i64 = 45;

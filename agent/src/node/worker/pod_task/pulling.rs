@@ -91,7 +91,14 @@ impl PodTask {
                 // The container has files here, and its image is gone from this disk and from every reachable node.
                 // An image that is loaded under the same name is the only way to start it with those files.
                 Err(ImageError::NoHolder { .. }) if self.last_image(pod, name, reference).await.is_some() => {
-                    self.choose(pod, name, reference, policy).await
+                    let chosen = self.choose(pod, name, reference, policy).await;
+                    if let Some(other) = chosen.as_ref().ok().filter(|other| **other != digest) {
+                        let message = format!(
+                            "No reachable node has the container's image {digest}: starting it from {other}, the current {reference}"
+                        );
+                        Report::warning(pods(), pod, "ImageReplaced", &message).send_later(&self.cluster);
+                    }
+                    chosen
                 }
                 pinned => pinned,
             },

@@ -1,0 +1,61 @@
+//! The finalizer, annotation and status field by which a Job tracks its pods, and what they mean.
+
+use api::Object;
+
+use crate::conditions::{self, Condition};
+use crate::pod::PodFacts;
+
+/// The finalizer of a pod that its Job has not counted yet.
+pub const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+/// Annotation of a pod that was deleted before it finished. The phase cannot show this: a program may exit with 0 on SIGTERM.
+const INTERRUPTED: &str = "skein.dev/interrupted";
+/// Its value after a forced deletion, which does not wait for the node.
+const FORCED: &str = "forced";
+const DISRUPTION: &str = "DisruptionTarget";
+/// The status field that marks a Job whose counts are incremental. It is always empty, because counting is atomic.
+pub(super) const MARKER: &str = "uncountedTerminatedPods";
+
+/// Whether a pod has yet to be counted.
+pub fn is_tracked(pod: &Object) -> bool {
+    pod.finalizers().contains(&FINALIZER)
+}
+
+/// Records on an unfinished pod that it is being deleted.
+pub fn interrupt(pod: &mut Object, is_forced: bool) {
+    if is_tracked(pod) && (is_forced || pod.annotation(INTERRUPTED).is_none()) {
+        pod.set_annotation(INTERRUPTED, if is_forced { FORCED } else { "deleted" });
+    }
+}
+
+/// Whether a pod was deleted or evicted before it finished.
+pub(super) fn is_interrupted(pod: &Object, facts: &PodFacts) -> bool {
+    facts.deleting
+        && (!facts.ended() || pod.annotation(INTERRUPTED).is_some() || conditions::holds(pod, DISRUPTION))
+}
+
+/// Whether there is no need to wait for a terminating pod. One that never started reaches no final phase: for that one, its node
+/// reports that it has seen the deletion and runs no container.
+pub(super) fn has_stopped(pod: &Object, facts: &PodFacts) -> bool {
+    if facts.ended() || facts.node.is_empty() || pod.annotation(INTERRUPTED) == Some(FORCED) {
+        return true;
+    }
+    let lists = ["/status/containerStatuses", "/status/initContainerStatuses"];
+    let runs =
+        lists.iter().flat_map(|list| pod.list(list)).any(|status| !status["state"]["running"].is_null());
+    !runs && pod.int("/status/observedGeneration") >= pod.generation().max(1)
+}
+
+/// The pod with the condition that a `podFailurePolicy` matches for a lost node.
+pub(crate) fn disrupted(pod: &Object, time: &str) -> Object {
+    let mut pod = pod.clone();
+    if !conditions::holds(&pod, DISRUPTION) {
+        let (reason, message) = ("DeletionByPodGC", "The pod's node is not ready");
+        conditions::set(&mut pod, &Condition { name: DISRUPTION, status: "True", reason, message }, time);
+    }
+    pod
+}
+
+/// Whether the Job's status counts exactly the pods that lost their finalizer. Otherwise finished pods are counted by listing them.
+pub(super) fn is_incremental(job: &Object) -> bool {
+    job.0["status"][MARKER].is_object()
+}

@@ -1,4 +1,4 @@
-//! Rust's `kube`: does the command that it is given; without one, names those that it knows.
+//! A client that uses Rust's `kube` crate. Runs the given command, or lists the commands if there is none.
 
 use std::error::Error;
 

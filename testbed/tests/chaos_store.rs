@@ -1,4 +1,4 @@
-//! The store on real processes that are killed, paused and cut off: a short run with a fixed seed. `make chaos-store` runs more.
+//! A short, seeded chaos run of the store on real agents that are killed, paused and partitioned. `make chaos-store` runs longer.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail as the test does")]
 
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The whole of it on namespace hosts: real agents, real kernel, real containers, real clients.
+//! End-to-end tests on hosts made of namespaces, with real agents, containers and clients.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers fail as the test does")]
 
 #[path = "cluster/alone.rs"]

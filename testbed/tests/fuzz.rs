@@ -1,8 +1,8 @@
-//! Every decoder of bytes from disks, machines and people, against changed ones: no panic, bounded memory, and what is taken is
-//! the same after encoding and decoding. Some thousand inputs of each here; `make fuzz SECONDS=… TARGET=…` runs on.
+//! Fuzzes every decoder: it must not panic, must use bounded memory, and must round-trip what it accepts. The test runs a few thousand
+//! inputs per decoder; `make fuzz SECONDS=… TARGET=…` runs longer.
 //!
-//! Inputs begin as real encodings (the crates' `fuzzing` modules) and as what `fuzz/corpus/TARGET` keeps: encodings of earlier
-//! versions (`seed-*`), which must be taken for ever, and finds (`find-*`).
+//! Inputs are mutations of valid encodings (each crate's `fuzzing` module) and of the files in `fuzz/corpus/TARGET`: encodings of earlier
+//! versions (`seed-*`), which must always be accepted, and earlier findings (`find-*`).
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a whole test crate")]
 
 #[path = "fuzz/mutate.rs"]

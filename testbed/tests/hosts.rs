@@ -1,4 +1,4 @@
-//! Hosts made of namespaces, on the real kernel. Needs root, `ip`, `nft` and `ping`.
+//! Tests of the testbed's hosts. Needs root, `ip`, `nft` and `ping`.
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail as the test does")]
 
 #[path = "hosts/common.rs"]

@@ -1,6 +1,4 @@
-//! The house rules that a machine can check, over every file of the workspace.
-//!
-//! Decides nothing about behaviour. A rule that is broken is listed with file and line, all of them at once.
+//! Checks the repository's conventions in every file, and lists all violations with file and line.
 
 #[path = "tidy/circles.rs"]
 mod circles;

@@ -50,7 +50,7 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
             silent.join(", ")
         );
     }
-    println!("Lost voters:     {}", if lost.is_empty() { "nobody".into() } else { lost.join(", ") });
+    println!("Lost voters:     {}", if lost.is_empty() { "none".into() } else { lost.join(", ") });
     println!(
         "Kept:            all of {best}'s log, including {} entries not known to be committed",
         verdict["unconfirmed"]
@@ -78,7 +78,7 @@ pub fn audit(recovery: &Value) -> String {
     }
     let lost = recovery["lost"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let lost: Vec<&str> = lost.collect();
-    let lost = if lost.is_empty() { "nobody".to_string() } else { lost.join(", ") };
+    let lost = if lost.is_empty() { "none".to_string() } else { lost.join(", ") };
     format!("{} from the log of {}; lost: {lost}", text("at"), text("from"))
 }
 

@@ -1,4 +1,4 @@
-//! What a machine shows that is left without a majority and started again.
+//! What a node serves when it restarts without a quorum.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Bad input over the real API, by kubectl, skein and curl: what a user reads, and that nothing is lost by it.
+//! Invalid API requests from kubectl, skein and curl get clear errors and lose no data.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Applications as people write them (`testbed/tests/applications`), on images that stand in for the real ones.
+//! Typical application manifests (`testbed/tests/applications`), run on substitute images.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

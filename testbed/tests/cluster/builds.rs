@@ -1,4 +1,4 @@
-//! Images that are made here: of Dockerfiles, beside buildah, and of containers.
+//! Building images from Dockerfiles, compared with buildah, and committing containers.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Commands as people type them: what goes on being shown, in which form and colour; and changes by every kind of patch.
+//! CLI output, including watches and color, and every type of patch.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Containers with docker's words, which are pods underneath.
+//! The Docker-style container commands.
 
 use nix::sys::signal::Signal;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Where an image's bytes lie: what a load waits for, whom a machine without them asks, what is left after `skein image rm`.
+//! Image replication: what a load waits for, where a node fetches blobs, and what `skein image rm` leaves.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `kubectl create` and its kin, whose bodies are protobuf, and the reviews of `kubectl auth`.
+//! `kubectl create` and related commands, which send protobuf, and `kubectl auth`.
 
 use serde_json::{Value, json};
 

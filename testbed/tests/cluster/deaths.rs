@@ -1,4 +1,4 @@
-//! Deaths: the brake over a change of leader, the veto, what a dead machine held, and Nodes that are deleted by hand.
+//! Node failures: the eviction pause across a leader change, a voter's veto, re-replication, and deleted Node objects.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

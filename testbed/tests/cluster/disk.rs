@@ -1,4 +1,4 @@
-//! What a bad disk does to the store on real hosts, and what an operator reads: full, another's, newer, copied. (Failing ones: `failing_disk`.)
+//! The store on a disk that is full, belongs to another node, has a newer format or was cloned. See also `failing_disk`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

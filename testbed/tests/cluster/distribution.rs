@@ -1,4 +1,4 @@
-//! OCI's distribution specification (1.1), asked of a running cluster point by point: what it says that a registry must and should do.
+//! Checks the built-in registry against the OCI distribution specification 1.1.
 
 use std::cell::RefCell;
 

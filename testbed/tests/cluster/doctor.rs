@@ -1,4 +1,4 @@
-//! `skein doctor`, and what `skein join` says of closed ports.
+//! `skein doctor`, and the warnings of `skein join` about closed ports.
 
 use serde_json::json;
 

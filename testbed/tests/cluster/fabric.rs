@@ -1,5 +1,4 @@
-//! The node's network as a user meets it: machines that cannot carry it, firewalls in its way, agents that are not there,
-//! and the way out.
+//! The node network with missing kernel features, other firewalls and stopped agents, and its removal by a reset.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

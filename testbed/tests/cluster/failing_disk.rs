@@ -1,5 +1,5 @@
-//! Disks that fail while the store is on them, on real hosts: syncs that answer EIO, a filesystem that the kernel makes read-only, one that is
-//! gone. Nothing that was acknowledged is lost, nothing is answered that is not durable, and an operator reads what it is.
+//! The store on disks that fail: fsync errors, a file system that turns read-only, and one that disappears. No acknowledged write is lost,
+//! no write is acknowledged before it is durable, and the error names the cause.
 
 use std::collections::BTreeSet;
 use std::fs;

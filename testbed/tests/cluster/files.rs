@@ -1,4 +1,4 @@
-//! Files as people save them, by `skein apply`, `get` and `delete`, and read back by kubectl.
+//! Manifests in the encodings and layouts that editors produce, applied by skein and read back by kubectl.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Lines that people type by habit, and what they expect of them.
+//! Commands that Docker and kubectl users type by habit, and their expected results.
 
 use crate::world::{World, app, pod};
 

@@ -1,4 +1,4 @@
-//! Docker's words for images, beside Debian's registry, which asks who one is, and skopeo, which reads and writes what docker does.
+//! The Docker-style image commands, against Debian's registry with authentication and against skopeo.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

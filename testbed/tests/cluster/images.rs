@@ -1,4 +1,4 @@
-//! Images through the real command: archives that are no good, removal, copies on other machines and where they come from.
+//! Loading and removing images: invalid archives, and copies on other nodes.
 
 use std::io::Read;
 

@@ -1,4 +1,4 @@
-//! Ingresses on running machines: ports, changes under load, the address, certificates.
+//! Ingresses on a running cluster: ports, changes under load, addresses and certificates.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

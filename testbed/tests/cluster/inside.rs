@@ -1,4 +1,4 @@
-//! What a document asks for, seen from inside the container; jobs that fail, and pods that fit nowhere.
+//! Pod settings as seen from inside the container, failing Jobs, and unschedulable pods.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The keyring: sealed to those who vote and nobody else, its secrets on no disk, certificates signed by whoever leads.
+//! The keyring: only voters can decrypt it, its keys are never on disk in plain text, and any leader can sign certificates.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

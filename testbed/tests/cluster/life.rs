@@ -1,4 +1,4 @@
-//! What happens to a pod's containers from first to last: init containers, sidecars, hooks; what they find, and their end.
+//! The container lifecycle: init containers, sidecars, hooks and termination.
 
 use serde_json::{Value, json};
 

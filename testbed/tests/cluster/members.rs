@@ -1,4 +1,4 @@
-//! Machines that leave, and joins that break off half-way.
+//! Removing nodes, and joins that are interrupted.
 
 use std::net::SocketAddr;
 

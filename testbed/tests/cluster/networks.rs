@@ -1,4 +1,4 @@
-//! Networks that are apart, and the check of every machine's kernel.
+//! Isolated networks, and `skein network check`.
 
 use nix::sys::signal::Signal;
 use serde_json::json;

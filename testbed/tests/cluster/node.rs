@@ -1,4 +1,4 @@
-//! Pods on one node: what they hold while they run, what is left when they have ended.
+//! The resources that pods hold on a node, and their release when the pods end.
 
 use std::path::Path;
 use std::time::Duration;

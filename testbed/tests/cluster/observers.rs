@@ -1,4 +1,4 @@
-//! Machines that do not vote: fed by any other, served from their own state, promoted when a voter dies.
+//! Observers replicate from any node, serve reads locally, and are promoted when a voter dies.
 
 use serde_json::{Value, json};
 use testbed::Kind;

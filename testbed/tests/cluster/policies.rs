@@ -1,4 +1,4 @@
-//! NetworkPolicies: who reaches whom, on one machine and between machines.
+//! NetworkPolicies, within a node and between nodes.
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

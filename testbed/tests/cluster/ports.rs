@@ -1,4 +1,4 @@
-//! Ports of the machine: those that the agent needs and another program has, and those that pods ask for.
+//! Host ports of pods, and agent ports that another program uses.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 

@@ -1,4 +1,4 @@
-//! Probes from the node: who is ready, who is restarted, what a rolling update waits for.
+//! Probes and their effect on readiness, restarts and rolling updates.
 
 use serde_json::{Value, json};
 

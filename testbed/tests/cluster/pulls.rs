@@ -1,4 +1,4 @@
-//! How often a registry is asked, seen by one that counts.
+//! The number of requests that pulls send to a registry.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

@@ -1,4 +1,4 @@
-//! Pushes to the cluster's registry while machines, agents and disks fail: what was acknowledged is whole, and of the rest nothing is left.
+//! Pushes to the built-in registry while nodes, agents and disks fail. Acknowledged pushes are complete, and others leave nothing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Stores that cannot be trusted: damaged logs, and states that differ without a trace in the log.
+//! Rebuilding a node's store after log corruption or divergence from the other replicas.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The majority is lost for good, and everything is lost but a file.
+//! Recovery from quorum loss, and restoring a backup.
 
 use nix::sys::signal::Signal;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! The registry that every machine is, with the clients that people have.
+//! The built-in registry with real clients.
 
 use nix::sys::signal::Signal;
 use serde_json::json;

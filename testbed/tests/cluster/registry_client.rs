@@ -1,4 +1,4 @@
-//! A client of the cluster's registry: one request, one connection from outside, nothing decided for its user.
+//! A minimal client for the built-in registry, which sends one request per connection from outside the cluster.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::sync::Arc;

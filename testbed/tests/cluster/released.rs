@@ -1,4 +1,4 @@
-//! What released builds wrote opens whole: the stores of three hosts, and a backup (`testbed/released`).
+//! The current build opens the stores and backups of earlier releases (`testbed/released`).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! kubectl's way into pods of other machines: exec, cp and port-forward, over WebSocket and over SPDY.
+//! kubectl's exec, cp and port-forward to pods on other nodes, over WebSocket and SPDY.
 
 use std::io::{Read, Write};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A machine that was cut off, declared dead and replaced, while all of its pods ran on: what it does once it hears of the others again.
+//! A partitioned node reconnects after it was declared dead and its pods were replaced.
 
 use std::collections::BTreeMap;
 

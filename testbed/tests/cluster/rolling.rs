@@ -1,4 +1,4 @@
-//! `skein upgrade` between two files of today's build. `upgrade.rs` starts from a release, and `make vm` runs it under systemd.
+//! `skein upgrade` between two copies of the current build. `upgrade.rs` starts from a release, and `make vm` uses systemd.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `skein rollout`: a workload goes back, waits, and starts anew.
+//! `skein rollout` undo, pause and restart.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Secrets: made by every client's words, read by pods, and named where one is missing.
+//! Creating Secrets with each client, using them in pods, and the errors for missing ones.
 
 use serde_json::{Value, json};
 

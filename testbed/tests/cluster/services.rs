@@ -1,4 +1,4 @@
-//! Where services lead: affinity, traffic policies, load balancers.
+//! Service routing: session affinity, traffic policies and load balancers.
 
 use std::collections::BTreeSet;
 

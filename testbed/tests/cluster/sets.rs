@@ -1,4 +1,4 @@
-//! StatefulSets and DaemonSets on real machines, as kubectl sees them.
+//! StatefulSets and DaemonSets on a running cluster, through kubectl.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
-//! One cluster for all cases that leave it as they found it: making one takes longer than most of them.
+//! Runs many short test cases on one cluster, because creating a cluster takes longer than most of them.
 //!
-//! A case has names of its own and counts nothing else. It neither hurts a machine nor measures time.
+//! Each case uses its own object names, leaves the cluster as it found it, injects no faults and measures no time.
 
 use std::sync::Mutex;
 use std::thread::Builder;

@@ -1,4 +1,4 @@
-//! The store's own stream protocol, past the API.
+//! The store's stream protocol, which bypasses the Kubernetes API.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What happens to writes and to controllers' work when the leader's agent dies or is paused in the midst of it.
+//! Writes and controller work in flight when the leader's agent is killed or paused.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

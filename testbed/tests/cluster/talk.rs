@@ -1,4 +1,4 @@
-//! What skein's own commands do inside pods, from another machine.
+//! skein's interactive commands, used on pods of another node.
 
 use nix::sys::signal::Signal;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! What a host holds, as one text that can be compared: pods that are gone must not show in it.
+//! Lists a host's processes, mounts and other resources, so that tests can detect leaks.
 
 use testbed::Host;
 

@@ -1,4 +1,4 @@
-//! Data that outlives pods: claims on real disks, with their machine dead and back, and gone with their claim.
+//! Persistent volumes keep their data when their node fails and returns, and are deleted with their claim.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Voters choose themselves: as machines come, die one after another, are drained, and as an operator says.
+//! Voter selection as nodes join, fail and are drained, and with a fixed number of voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! Watches whose clients are slow.
+//! Watches with slow clients.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What controllers and scheduler tell pods, seen from within them and from their hosts.
+//! The effects of controllers and the scheduler, observed from inside pods and on their nodes.
 
 use std::time::Duration;
 

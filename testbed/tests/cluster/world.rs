@@ -1,4 +1,4 @@
-//! What the cluster tests share: a bed with agents, and short words for asking them.
+//! The shared fixture of the cluster tests: a testbed with agents, and helpers to query them.
 
 use std::io::{Read, Write};
 use std::path::PathBuf;

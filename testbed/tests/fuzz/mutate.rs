@@ -1,6 +1,4 @@
-//! Changed bytes: flipped, cut, put together from two inputs, with numbers that are lengths made too long and too short.
-//!
-//! Decides the change from the randomness it is handed.
+//! Seeded mutations of fuzzer input: flipping bits, truncating, splicing two inputs and corrupting length fields.
 
 use rand::Rng;
 use rand::rngs::SmallRng;

@@ -1,6 +1,4 @@
-//! An allocator that counts what each thread holds, and the most it held: how the fuzzer sees that memory is bounded.
-//!
-//! Decides nothing. Hands everything on to the system's allocator.
+//! A wrapper around the system allocator that tracks each thread's current and peak usage, for the fuzzer's memory limit.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

@@ -1,4 +1,4 @@
-//! Beds for tests: a directory on the disk that goes with the test.
+//! Creates testbeds whose directory is removed when the test ends.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! Which files of a crate can be read only together, because each uses the next one in a circle.
-//!
-//! A file and the folder of its name are one thing to the reader: what a file uses of those above it does not count.
+//! Finds import cycles among the files of a crate. Imports from a file's own parent modules are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! Whether every field that users may write is read by some code, or marked as one that nothing acts upon.
+//! Checks that every field that users can set is either read by some code or marked as having no effect.
 //!
-//! A field counts as read where its name stands in quotes or in a pointer: a coarse look, which finds what nobody ever thought of.
+//! The check is approximate: a field counts as read if its name appears in a string literal or JSON pointer.
 
 use std::collections::BTreeSet;
 

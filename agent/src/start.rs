@@ -166,7 +166,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
                 return Err(RunError::Doubled(why));
             }
             carry_out::carry_out(&config.data, &mut identity)?;
-            info!(name = %identity.member.name, cluster = %identity.cluster, "member");
+            info!(name = %identity.member.name, cluster = %identity.cluster, "starting as a cluster member");
             let open_mode = open_mode(&config, &identity);
             state.set(Standing::Member(start_again(&config, identity, open_mode).await?));
         }

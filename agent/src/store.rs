@@ -51,7 +51,7 @@ pub enum Ask {
 /// Why a transaction was not done, or is not known to be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransactError {
-    #[error("conflict on key {} (last modified at {actual:?})", String::from_utf8_lossy(&key.0))]
+    #[error("conflict on key {}: it was modified concurrently", String::from_utf8_lossy(&key.0))]
     CompareFailed { index: u32, key: Key, actual: Option<Revision> },
     #[error("the leader that planned this write has been replaced (the current epoch is {0:?})")]
     StaleEpoch(Epoch),

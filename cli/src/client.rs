@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub enum ClientError {
     #[error("{}", no_agent(path, cause))]
     NoAgent { path: PathBuf, cause: std::io::Error },
-    #[error("lost the connection to the agent: {0}")]
+    #[error("lost the connection to the agent: {0}; the operation may have completed")]
     Broken(String),
     /// What the API answered.
     #[error("{message}")]

@@ -79,10 +79,10 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
 #[test]
 fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
     for (name, text, path, told) in [
-        ("whitelist-source-range", "10.0.0/8", "/x", "write ranges"),
+        ("whitelist-source-range", "10.0.0/8", "/x", "expected CIDR ranges"),
         ("auth-url", "https://login.test", "/x", "auth-url is not supported"),
-        ("auth-type", "digest", "/x", "write basic"),
-        ("rewrite-target", "/a\r\nEvil: 1", "/x", "write a path"),
+        ("auth-type", "digest", "/x", "expected basic"),
+        ("rewrite-target", "/a\r\nEvil: 1", "/x", "expected a path"),
         ("use-regex", "true", "/x(?!y)", "look-around"),
         ("use-regex", "true", "/x((a{999}){999}){999}", "size limit"),
     ] {

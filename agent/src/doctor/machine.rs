@@ -31,7 +31,7 @@ pub async fn examine(config: &Config) -> Vec<Finding> {
             ("modules", network.and_then(|()| overlayfs())),
             ("cgroups", cgroups()),
             ("disk", disk(&data)),
-            ("room", room(&data)),
+            ("space", room(&data)),
         ]
     });
     let found = found.await.into_iter().flatten().map(|(topic, found)| Finding::of(topic, found));

@@ -89,9 +89,9 @@ impl Peer {
             let fits = largest(*mesh, mtu).await;
             faults.push(("MTU", format!("packets to {name} larger than {fits} bytes are dropped, but the local MTU is {mtu}; on all nodes, run 'ip link set INTERFACE mtu {fits}'")));
         }
-        let well = faults
-            .is_empty()
-            .then(|| Finding::of("way", Ok(format!("to {name}: ports, clock, MTU {}", mtu.unwrap_or(0)))));
+        let well = faults.is_empty().then(|| {
+            Finding::of("peer", Ok(format!("{name}: ports open, clock in sync, MTU {}", mtu.unwrap_or(0))))
+        });
         faults
             .into_iter()
             .map(|(topic, text)| Finding::of(topic, Err(text)))

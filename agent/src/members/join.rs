@@ -115,7 +115,7 @@ pub async fn join(cluster: &MemberContext, request: &JoinRequest) -> Result<Join
     if members.iter().all(|other| other.id != member.id) {
         members.push(member.clone());
     }
-    tracing::info!(name = %member.name, address = %member.address, "joined");
+    tracing::info!(name = %member.name, address = %member.address, "a node joined");
     Ok(JoinAnswer::Welcome {
         cluster: cluster.identity.cluster.clone(),
         epoch: cluster.identity.epoch,

@@ -92,8 +92,7 @@ impl Worker {
         for state in self.cluster.runtime.pods().await {
             let uid = state.spec.uid;
             if !self.tasks.contains_key(&uid) {
-                let saved = std::fs::read(self.cluster.runtime.document_path(&uid)).ok();
-                self.mark_replaced(&uid, saved.and_then(|saved| Object::from_slice(&saved).ok()));
+                self.mark_replaced(&uid, replaced::saved(&self.cluster.runtime, &uid));
                 self.set(uid, None);
             }
         }

@@ -163,7 +163,7 @@ fn check_unused(target: Target<'_>, object: &Object, view: &raft_store::View) ->
     };
     let Target { kind, name, .. } = target;
     Err(ApiError::Forbidden(format!(
-        "{} {name} is in use by {named}: remove what uses it first",
+        "{} {name} is in use by {named}: delete the objects that use it first",
         kind.singular
     )))
 }

@@ -112,7 +112,7 @@ pub fn https(
     let acceptor = TlsAcceptor::from(Arc::new(
         tls(&certificates, credential, door.store.is_some()).map_err(|error| failed(&error))?,
     ));
-    info!(address = ?listener.local_addr().ok(), "listens");
+    info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
     let strangers = Arc::new(Semaphore::new(door.strangers));
     spawn(async move {
         loop {

@@ -386,7 +386,7 @@ impl Thread {
                 }
             }
             Effect::RoleChanged { term, role, leader } => {
-                info!(term, ?role, leader = leader.map(|id| id.to_string()), "role");
+                info!(term, ?role, leader = leader.map(|id| id.to_string()), "Raft role changed");
                 self.leads = role == Role::Leader;
                 // The epoch may have begun in the same round, before this is told.
                 self.leadership.send_modify(|now| {
@@ -395,7 +395,7 @@ impl Thread {
                 });
             }
             Effect::EpochBegan { epoch } => {
-                info!(epoch = epoch.0, "leads");
+                info!(epoch = epoch.0, "became the leader");
                 self.leadership.send_modify(|now| now.epoch = Some(epoch));
             }
             Effect::Applied { view } => self.show(view),

@@ -32,15 +32,19 @@ const BACKUP: Answer = Instead("'skein cluster backup FILE' saves the cluster st
 const SERVICES: Answer = Instead("'skein get deployments,services' lists the Deployments and Services");
 const IMPORT: Answer =
     Instead("use 'skein build -t NAME .' with a Dockerfile that contains FROM scratch and ADD files.tar /");
-const UNCHANGED: Answer =
-    Instead("a container cannot be modified: recreate it with 'skein rm -f NAME', then 'skein run IMAGE'");
+const UNCHANGED: Answer = Instead(
+    "a container cannot be modified: recreate it with 'skein rm -f NAME', then 'skein run IMAGE'. This deletes its files, and the new container gets empty anonymous volumes",
+);
 
 /// Of several rows that fit, the one with most words counts.
 const TABLE: &[(&str, Answer)] = &[
     // docker
     ("import", IMPORT),
     ("image import", IMPORT),
-    ("export", Meanwhile("'skein cp NAME:/ DIRECTORY' copies a container's files")),
+    (
+        "export",
+        Meanwhile("'skein commit NAME IMAGE', then 'skein save IMAGE', exports a container as an image"),
+    ),
     ("compose", COMPOSE),
     ("up", COMPOSE),
     ("down", Instead("'skein delete -f FILE' deletes what 'skein apply -f FILE' created")),
@@ -205,7 +209,7 @@ const TABLE: &[(&str, Answer)] = &[
     ("cluster-info", STATUS),
     ("api-resources", Kubectl),
     ("api-versions", Kubectl),
-    ("autoscale", Kubectl),
+    ("autoscale", Meanwhile("'skein scale' sets the number of replicas")),
     ("certificate", Kubectl),
     ("create service", Instead("use 'skein expose deployment/NAME --port=80'")),
     ("create clusterrole", Kubectl),

@@ -24,7 +24,7 @@ pub struct CanI {
     #[arg(required_unless_present = "list")]
     verb: Option<String>,
     /// KIND, KIND/NAME, '*' or a URL path such as /version.
-    #[arg(required_unless_present = "list")]
+    #[arg(value_name = "RESOURCE", required_unless_present = "list")]
     what: Option<String>,
     /// Subresource, such as log or scale.
     #[arg(long)]

@@ -17,7 +17,7 @@ use crate::output;
 #[derive(Debug, Args)]
 pub struct Mark {
     /// KIND NAME, KIND/NAME or NAME, followed by KEY=VALUE to set or KEY- to remove.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
@@ -97,7 +97,7 @@ pub async fn send(
 #[derive(Debug, Args)]
 pub struct Patch {
     /// The resource: KIND NAME, KIND/NAME or NAME.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
@@ -110,7 +110,7 @@ pub struct Patch {
     #[arg(long, value_name = "FILE")]
     patch_file: Option<PathBuf>,
     /// Patch type.
-    #[arg(long = "type", value_enum, default_value = "strategic")]
+    #[arg(value_name = "TYPE", long = "type", value_enum, default_value = "strategic")]
     form: Form,
 }
 
@@ -154,7 +154,7 @@ impl Patch {
 #[derive(Debug, Args)]
 pub struct Edit {
     /// The resource: KIND NAME, KIND/NAME or NAME.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,

@@ -148,7 +148,7 @@ pub enum Cluster {
     /// Recover from a permanent loss of quorum. Without --yes, only shows the plan.
     Recover {
         /// Name of a voter that is destroyed or permanently powered off (repeatable).
-        #[arg(long)]
+        #[arg(value_name = "NODE", long)]
         lost: Vec<String>,
         /// Perform the recovery.
         #[arg(long)]
@@ -171,10 +171,10 @@ pub enum Cluster {
     /// Show or change the schedule of automatic backups, which each voter saves in /var/lib/skein/backups.
     Backups {
         /// Interval between backups, such as 30m, 6h or 1d, or "off".
-        #[arg(long)]
+        #[arg(value_name = "INTERVAL", long)]
         every: Option<String>,
         /// Number of backups that each voter keeps, 1 to 1000.
-        #[arg(long)]
+        #[arg(value_name = "COUNT", long)]
         keep: Option<u64>,
     },
     /// Create a new cluster from a backup, with this machine as its first node. The machine must not be in a cluster.

@@ -122,7 +122,7 @@ enum Secret {
         #[command(flatten)]
         sources: Sources,
         /// Type of the Secret.
-        #[arg(long = "type", default_value = "Opaque")]
+        #[arg(value_name = "TYPE", long = "type", default_value = "Opaque")]
         form: String,
         #[command(flatten)]
         made: Made,

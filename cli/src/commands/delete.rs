@@ -16,6 +16,7 @@ use crate::output;
 #[derive(Debug, Args)]
 pub struct Delete {
     /// The resources: KIND NAME..., KIND/NAME... or NAME...; omit with -f.
+    #[arg(value_name = "RESOURCE")]
     words: Vec<String>,
     #[command(flatten)]
     files: Files,

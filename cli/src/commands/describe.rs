@@ -20,7 +20,7 @@ use page::Page;
 #[derive(Debug, Args)]
 pub struct Describe {
     /// The resource: KIND NAME, KIND/NAME or NAME.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,

@@ -44,7 +44,7 @@ impl Doctor {
                 overlay: None,
                 has_ingress: false,
             };
-            machines.push((format!("from here to {}", mesh.ip()), peer.examine().await));
+            machines.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
         }
         for (name, findings) in &machines {
             println!("{name}");

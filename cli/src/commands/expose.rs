@@ -10,7 +10,7 @@ use crate::client::Client;
 #[derive(Debug, Args)]
 pub struct Expose {
     /// The deployment, statefulset, replicaset, pod or service: KIND NAME, KIND/NAME or NAME.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     /// Port of the Service [default: the containers' ports].
     #[arg(long)]
@@ -22,7 +22,7 @@ pub struct Expose {
     #[arg(long, default_value = "TCP", ignore_case = true, value_parser = ["TCP", "UDP", "SCTP"])]
     protocol: String,
     /// Service type; NodePort opens a port on every node.
-    #[arg(long = "type", default_value = "ClusterIP", value_parser = ["ClusterIP", "NodePort", "LoadBalancer"])]
+    #[arg(value_name = "TYPE", long = "type", default_value = "ClusterIP", value_parser = ["ClusterIP", "NodePort", "LoadBalancer"])]
     form: String,
     /// Name of the Service [default: the name of the exposed resource].
     #[arg(long)]

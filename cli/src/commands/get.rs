@@ -14,6 +14,7 @@ use shape::Shape;
 #[derive(Debug, Args)]
 pub struct Get {
     /// The resources: KIND, KIND NAME, KIND/NAME, a comma-separated list of kinds, or 'all'.
+    #[arg(value_name = "RESOURCE")]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
@@ -349,7 +350,7 @@ pub struct Events {
     #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// Show only the events of this resource: KIND/NAME.
-    #[arg(long = "for")]
+    #[arg(value_name = "KIND/NAME", long = "for")]
     of: Option<String>,
 }
 

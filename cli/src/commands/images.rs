@@ -38,7 +38,7 @@ pub struct Rmi {
     /// Image names or IDs.
     #[arg(required = true)]
     names: Vec<String>,
-    /// Force the removal; for an image ID, remove all of its tags.
+    /// Remove a tag even if a container uses the image; for an image ID, remove all of its tags.
     #[arg(short, long)]
     force: bool,
 }

@@ -114,7 +114,7 @@ impl Template {
         let (mut open, mut ranges, mut rest) = (vec![Vec::new()], Vec::new(), text);
         while let Some((before, _)) = rest.split_once('{') {
             let end = closing(&rest[before.len()..], '{', '}');
-            let end = before.len() + end.ok_or_else(|| format!("{text:?}: a '{{' has no '}}'"))?;
+            let end = before.len() + end.ok_or_else(|| format!("{text:?}: unclosed '{{'"))?;
             let inner = rest[before.len() + 1..end - 1].trim();
             rest = &rest[end..];
             let mut parts = open.pop().unwrap_or_default();
@@ -218,7 +218,7 @@ mod tests {
             assert_eq!(Template::parse(template).unwrap().fill(&pods), text, "{template}");
         }
         for (template, words) in [
-            ("{.a", "has no '}'"),
+            ("{.a", "unclosed '{'"),
             ("{range .a}x", "has no {end}"),
             ("x{end}", "has no {range"),
             ("{.a[}", "unclosed bracket"),

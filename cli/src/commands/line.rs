@@ -25,6 +25,9 @@ pub fn parse(arguments: Vec<OsString>) -> Result<Skein, Refused> {
     let name = OsString::from("skein");
     let parsed = command.clone().try_get_matches_from(std::iter::once(name).chain(arguments));
     parsed.and_then(|matches| Skein::from_arg_matches(&matches)).map_err(|mut error| {
+        if error.kind() == ErrorKind::UnknownArgument {
+            drop_misleading_tips(&mut error);
+        }
         if error.kind() != ErrorKind::InvalidSubcommand {
             return Refused::Clap(error);
         }
@@ -39,6 +42,17 @@ pub fn parse(arguments: Vec<OsString>) -> Result<Skein, Refused> {
         }
         Refused::Clap(error)
     })
+}
+
+/// Keeps a suggested flag only for a typo. Most unknown flags are Docker's or kubectl's, and merely resemble one of ours.
+fn drop_misleading_tips(error: &mut clap::Error) {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let (typed, suggested) = (text(ContextKind::InvalidArg), text(ContextKind::SuggestedArg));
+    let distance = strsim::osa_distance(&typed, &suggested);
+    if typed == "--gpus" || (distance > 2 && !suggested.starts_with(&typed)) {
+        error.remove(ContextKind::SuggestedArg);
+    }
+    error.remove(ContextKind::Suggested);
 }
 
 /// Puts a namespace that stands before the command behind it, where it is read. With the line's words up to its first flag.
@@ -113,6 +127,15 @@ mod tests {
         let said = read("exec -n a web ls -n b -A");
         assert!(said.contains(r#"command: ["ls", "-n", "b", "-A"]"#), "{said}");
         assert!(read("-n a service ls").starts_with("skein has no 'service ls'"));
+    }
+
+    #[test]
+    fn a_flag_is_suggested_only_for_a_typo() {
+        assert!(read("run --detatch a").contains("'--detach'"), "{}", read("run --detatch a"));
+        for flag in ["--gpus", "--device", "--ulimit"] {
+            let error = read(&format!("run {flag} x a"));
+            assert!(error.contains(flag) && !error.contains("tip"), "{error}");
+        }
     }
 
     #[test]

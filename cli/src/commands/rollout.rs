@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub struct Scale {
     /// The resource: KIND NAME, KIND/NAME or NAME.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,
@@ -42,6 +42,13 @@ impl Scale {
         for (kind, name) in things::resolve(client, &self.scope.namespace, &self.words, scalable).await? {
             let name =
                 name.ok_or_else(|| CommandError::Usage("specify the workload to scale: KIND/NAME".into()))?;
+            if !scalable(kind) {
+                let why = format!(
+                    "{} cannot be scaled: only deployments, replicasets and statefulsets can",
+                    kind.plural
+                );
+                return Err(CommandError::Usage(why));
+            }
             let path = format!("{}/scale", words::path(kind, &self.scope.namespace, &name));
             let body = json!({"spec": {"replicas": self.replicas}}).to_string();
             client.ask(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes()).await?;
@@ -54,7 +61,7 @@ impl Scale {
 #[derive(Debug, Args)]
 pub struct Target {
     /// The deployment, statefulset or daemonset: KIND/NAME, KIND NAME or NAME.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,

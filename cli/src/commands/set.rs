@@ -30,7 +30,7 @@ pub enum Set {
 #[derive(Debug, Args)]
 pub struct Setting {
     /// KIND NAME, KIND/NAME or NAME, followed by the values to set.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,

@@ -105,7 +105,12 @@ pub async fn backup(client: &Client, file: &Path) -> Result<(), CommandError> {
         Ok(bytes) => bytes,
         Err(error) => {
             let _ = std::fs::remove_file(&aside);
-            return Err(error);
+            return Err(match error {
+                CommandError::Io(error) => {
+                    CommandError::Usage(format!("cannot write {}: {error}", file.display()))
+                }
+                error => error,
+            });
         }
     };
     std::fs::rename(&aside, file)?;

@@ -16,7 +16,7 @@ const TRIES: usize = 5;
 #[derive(Debug, Args)]
 pub struct Taint {
     /// The node (nodes NAME, node/NAME or NAME), followed by KEY=VALUE:EFFECT to set, or KEY:EFFECT- or KEY- to remove.
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     among: things::Among,

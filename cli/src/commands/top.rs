@@ -24,7 +24,7 @@ const AT_ONCE: usize = 128;
 #[derive(Debug, Args)]
 pub struct Top {
     /// 'nodes' or 'pods', optionally followed by names; or a container (use pod/NAME if it is named 'nodes' or 'pods').
-    #[arg(required = true)]
+    #[arg(value_name = "RESOURCE", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     scope: Scope,

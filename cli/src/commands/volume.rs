@@ -228,7 +228,9 @@ async fn listed(client: &Client, namespace: &str, filters: &[String]) -> Result<
 async fn remove(client: &Client, namespace: &str, name: &str, users: &Users) -> Result<(), CommandError> {
     let (claim, path) = (found(client, namespace, name).await?, path(namespace, name)?);
     if let Some(user) = users.one(&claim) {
-        return Err(CommandError::Usage(format!("volume {name} is in use by {user}: remove it first")));
+        return Err(CommandError::Usage(format!(
+            "volume {name} is in use by {user}: remove that before the volume"
+        )));
     }
     client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
     for _ in 0..LOOKS {

@@ -47,7 +47,7 @@ pub fn things_are_found_by_their_names_alone(world: &World) {
     assert_eq!(both.matches("/c] ready\n").count(), 2, "{both}");
     typed(serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "front"}}));
     let said = typist.fails("delete front");
-    assert!(said.contains("front may be configmap/front or deployment/front"), "{said}");
+    assert!(said.contains("front is ambiguous: specify configmap/front or deployment/front"), "{said}");
     assert_eq!(typist.says("delete lone --force"), "pod/lone deleted\n");
     world.run(0, &["skein", "delete", "namespace", "alone"]);
 }

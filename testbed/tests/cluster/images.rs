@@ -239,10 +239,13 @@ fn dockers_words_pull_tag_list_and_remove(world: &World, app: &str) {
 }
 
 /// Changes a byte of the newest layer that the registry keeps. It gives it all the same.
-fn spoil_newest_layer(world: &World) {
-    let layers =
-        "find /srv/registry -name data -size +100k -printf '%T@ %p\\n' | sort -n | tail -1 | cut -d' ' -f2";
-    let path = world.run(1, &["sh", "-c", layers]);
+fn spoil_top_layer(world: &World, image: &str) {
+    let manifest =
+        world.run(1, &["skopeo", "inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")]);
+    let manifest: serde_json::Value = serde_json::from_str(&manifest).unwrap();
+    let digest = manifest["layers"].as_array().unwrap().last().unwrap()["digest"].as_str().unwrap();
+    let path =
+        world.run(1, &["find", "/srv/registry", "-path", &format!("*/{}/data", &digest["sha256:".len()..])]);
     let file = world.host(1).srv_path().join(path.trim().trim_start_matches("/srv/"));
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
@@ -324,7 +327,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     world.apply(0, &of_account);
     prints("of-account", "account\n");
     push("spoilt\n", "team/app:4");
-    spoil_newest_layer(world);
+    spoil_top_layer(world, &format!("{open}/team/app:4"));
     run("of-a-liar", &format!("{open}/team/app:4"), "IfNotPresent", "none");
     says("of-a-liar", &format!("cannot store the image from registry {open}: blob sha256:"));
     drop(open_one);

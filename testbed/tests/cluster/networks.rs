@@ -77,7 +77,7 @@ fn ranges_do_not_overlap(world: &World) {
     for (flags, why) in [
         ("--subnet 10.44.7.0/24", "overlaps network shop (10.44.0.0/16)"),
         ("--subnet 10.43.0.0/20", "the Service range"),
-        ("--subnet 10.77.0.0/16", "machine host1"),
+        ("--subnet 10.77.0.0/16", "the address of node host1"),
         ("--subnet 10.77.0.128/25", "10.77.0.0/24 on this node's interface eth0"),
         ("--subnet 10.50.0.0/28", "addresses for only 2 of 3 nodes"),
         ("--subnet 10.50.0.1/16", "host bits set: use 10.50.0.0/16"),

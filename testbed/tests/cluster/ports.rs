@@ -177,18 +177,21 @@ fn a_host_port_leads_to_its_pod_through_restarts_of_the_agent_until_the_pod_goes
 }
 
 #[test]
-fn a_pod_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_the_agent() {
+fn a_replica_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_the_agent() {
     let world = World::of(1, "host-port-wait");
     world.apply(0, &served("first", 8081, "host1"));
     world.until("it answers from outside", || answers(&world, 0, 8081));
     // Uids are random: with several, one that sorts before the first's is among them.
-    let later = ["b", "c", "d", "e"];
+    let mut replicas = crate::world::app("later", 4);
+    replicas["spec"]["template"]["spec"] = served("later", 8081, "host1")["spec"].clone();
+    world.apply(0, &replicas);
+    world.until("the replicas exist", || world.pods(0, "later").len() == 4);
+    let later = world.pods(0, "later");
     let waits = |name: &str| {
         let text = world.run(0, &["skein", "describe", "pod", name]);
         text.contains("FailedCreatePodSandBox") && text.contains("node port 8081/tcp already belongs to")
     };
-    for name in later {
-        world.apply(0, &served(name, 8081, "host1"));
+    for name in &later {
         world.until("it is told why it waits", || waits(name));
     }
     let agent = world.host(0).agent_pid().unwrap();
@@ -199,7 +202,7 @@ fn a_pod_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_the_a
     after["spec"]["nodeName"] = json!("host1");
     world.apply(0, &after);
     world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
-    for name in later {
+    for name in &later {
         assert_eq!(world.phase(0, name), "Pending", "{name}");
     }
     assert_eq!(world.phase(0, "first"), "Running");

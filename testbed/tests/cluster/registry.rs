@@ -91,7 +91,7 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     fails(world, 2, &stranger, "unauthorized");
     sh(world, 0, "skein repository share jane/app --public");
     assert_eq!(sh(world, 2, &stranger), digest);
-    fails(world, 0, "skein repository share jane/app:1 --private", "write jane/app");
+    fails(world, 0, "skein repository share jane/app:1 --private", "use jane/app");
     assert!(sh(world, 0, "skein repository ls").contains("\njane/app "));
     // Another person of the same name is another person.
     sh(world, 0, "skein repository share jane/app --private; skein user rm eve");

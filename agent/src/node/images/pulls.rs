@@ -120,7 +120,7 @@ impl Images {
                 Ok(Response::NotPulled { why, .. }) if wish.anew => {
                     let asked = cluster.roster.all().into_iter().find(|member| member.node_id() == first);
                     let asked = asked.map_or_else(|| first.to_string(), |member| member.name.clone());
-                    return Err(refused(format!("{why} (pulled by node {asked})")));
+                    return Err(refused(format!("{why} (attempted on node {asked})")));
                 }
                 other => {
                     debug!(%first, ?other, "the chosen node cannot pull the image: pulling it on this node")

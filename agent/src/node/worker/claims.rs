@@ -105,12 +105,11 @@ fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
 
 /// Whether a pod on this node mounts the claim, or its object is unknown.
 fn may_use(cluster: &MemberContext, state: &PodState, namespace: &str, claim: &str) -> bool {
-    let saved =
-        || Object::from_slice(&std::fs::read(cluster.runtime.document_path(&state.spec.uid)).ok()?).ok();
     let mounts = |pod: Object| {
         pod.list("/spec/volumes").iter().any(|one| claim_name(&pod, one).as_deref() == Some(claim))
     };
-    state.spec.namespace == namespace && saved().is_none_or(mounts)
+    state.spec.namespace == namespace
+        && super::replaced::saved(&cluster.runtime, &state.spec.uid).is_none_or(mounts)
 }
 
 /// Whether a pod still runs on this node although its object is gone.

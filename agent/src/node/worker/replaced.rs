@@ -10,8 +10,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use api::{Object, duration};
 use control::directory::claim_name;
 use jiff::{SignedDuration, Timestamp};
+use runtime::Runtime;
 use runtime::ids::PodUid;
 use serde_json::json;
+
+/// The copy of a pod's object that its task saved on this node.
+pub fn saved(runtime: &Runtime, uid: &PodUid) -> Option<Object> {
+    Object::from_slice(&std::fs::read(runtime.document_path(uid)).ok()?).ok()
+}
 
 #[derive(Default)]
 pub struct Replaced(Mutex<BTreeMap<PodUid, Object>>);

@@ -91,9 +91,10 @@ fn open_log(
         timestamps: wish.timestamps,
         limit_bytes: wish.limit_bytes,
     };
-    cluster.runtime.logs(&uid, &container_id, options).map_err(|error| {
-        format!("container \"{container}\" in the pod is waiting to start or has no log: {error}")
-    })
+    cluster
+        .runtime
+        .logs(&uid, &container_id, options)
+        .map_err(|error| format!("cannot read the log of container \"{container}\": {error}"))
 }
 
 async fn next_lines(lines: &mut LogReceiver, timestamps: bool) -> Option<Vec<u8>> {

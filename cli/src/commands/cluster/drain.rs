@@ -182,7 +182,7 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
         }
         if progress.remaining == 0 {
             if shown + progress.copied > 0 {
-                println!("The images of \"{name}\" are copied to other nodes.");
+                println!("The images of \"{name}\" have been copied to other nodes.");
             }
             return Ok(());
         }

@@ -42,8 +42,9 @@ impl Page {
         let about = command.get_long_about().or(command.get_about());
         let about = about.unwrap_or_else(|| panic!("{path} has no description")).to_string();
         let mut about = format!("{}.", escape(about.trim_end_matches('.')));
-        for alias in command.get_visible_aliases() {
-            about += &format!(" Alias: `{alias}`.");
+        let aliases: Vec<String> = command.get_visible_aliases().map(|alias| format!("`{alias}`")).collect();
+        if !aliases.is_empty() {
+            about += &format!(" Also called {}.", aliases.join(" or "));
         }
         self.paragraph(&about);
         let mut usage = command.clone().render_usage().to_string();

@@ -55,7 +55,7 @@ impl Prune {
                 println!("Deleted: {digest}");
             }
         }
-        println!("Total reclaimed space: {} on each node that stored them", bytes(freed));
+        println!("Total reclaimed space: {} per node", bytes(freed));
         Ok(())
     }
 }

@@ -154,7 +154,7 @@ impl<'a> Standings<'a> {
                 Err(CommandError::Client(ClientError::Broken(_))) if stdin => break,
                 Err(CommandError::Client(ClientError::Broken(_))) => {
                     output::warn(
-                        "an agent stopped: until it is back, the container's output is available only from 'skein logs'",
+                        "the connection to an agent was lost: until it is back, the container's output is available only from 'skein logs'",
                     );
                     has_broken = true;
                 }

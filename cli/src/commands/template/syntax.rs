@@ -46,7 +46,7 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
     let mut all = Vec::new();
     while let Some((before, from)) = rest.split_once("{{") {
         let (before, from) = from.strip_prefix("- ").map_or((before, from), |from| (before.trim_end(), from));
-        let (inner, after) = from.split_once("}}").ok_or("a '{{' has no '}}'")?;
+        let (inner, after) = from.split_once("}}").ok_or("unclosed '{{'")?;
         let (inner, after) =
             inner.strip_suffix(" -").map_or((inner, after), |inner| (inner, after.trim_start()));
         *rest = after;

@@ -126,7 +126,11 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
         sh(world, 0, "skein events").contains("skein address-pool add")
     });
     assert!(sh(world, 0, "skein get service web").contains("<pending>"));
-    assert!(world.fails(0, &["skein", "address-pool", "add", "10.77.0.0/25"]).contains("machine host1"));
+    assert!(
+        world
+            .fails(0, &["skein", "address-pool", "add", "10.77.0.0/25"])
+            .contains("the address of node host1")
+    );
     assert!(world.fails(0, &["skein", "address-pool", "add", &OUTSIDE.to_string()]).contains("a gateway"));
     sh(
         world,

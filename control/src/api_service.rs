@@ -12,7 +12,7 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use super::endpoints::{SERVICE, refilled};
-use super::key::ObjectKey;
+use super::key::{MEMBERS, ObjectKey};
 use super::step::{Context, Step};
 use super::{nodes, removal, template};
 
@@ -20,8 +20,6 @@ const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
 /// The first of the service range.
 const ADDRESS: &str = "10.43.0.1";
-/// Prefix of the records of members, which are JSON.
-pub const MEMBERS: &str = "m/";
 
 pub fn key() -> Option<ObjectKey> {
     Kind::by_name("Service").map(|kind| ObjectKey::new(kind, NAMESPACE, NAME))

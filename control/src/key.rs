@@ -7,6 +7,9 @@ use std::sync::Arc;
 use api::keys;
 use api::kinds::Kind;
 
+/// The prefix of the member records. A node's name follows it.
+pub const MEMBERS: &str = "m/";
+
 /// The store's key of one object. Cheap to clone; ordered like the store.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectKey(Arc<str>);

@@ -125,8 +125,9 @@ impl Control {
     /// Takes in one change of the state. What is on its way is read anew when it has arrived.
     pub fn observe(&mut self, change: &Change) {
         self.silences.observe(change);
-        if change.key().starts_with(api_service::MEMBERS.as_bytes()) {
+        if change.key().starts_with(key::MEMBERS.as_bytes()) {
             self.turns.queue.extend(queue::on_member(&self.world));
+            queue::on_silent_nodes(&self.world, &mut self.turns.queue);
         }
         let in_flight = ObjectKey::parse(change.key()).is_some_and(|(key, _)| self.flights.holds(&key));
         if !in_flight {
@@ -186,7 +187,8 @@ impl Control {
 
     fn decide(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
         let Control { world, brake, random, authority, silences, .. } = self;
-        let cx = Context { world, now, brake: *brake, random, authority, version: view.version(), silences };
+        let cx =
+            Context { world, now, brake: *brake, random, authority, version: view.version(), view, silences };
         match work {
             Work::Node(name) => nodes::reconcile(&cx, name),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],

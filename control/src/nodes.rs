@@ -205,16 +205,16 @@ fn mark_unready(
     reason: Reason,
     step: &mut Step,
 ) {
-    if conditions::get(&known.object, "Ready").is_some_and(|ready| ready["reason"] == "NodeLost") {
-        return;
-    }
     let (mut kept, message) = (known.object.clone(), reason.explain(&pod.node));
     for name in ["Ready", "ContainersReady"] {
         let condition = Condition { name, status: "False", reason: "NodeLost", message: &message };
         conditions::set(&mut kept, &condition, &cx.time());
     }
+    if kept == known.object {
+        return;
+    }
     step.reads.extend(self::key(&pod.node));
-    step.put_changed(key, known, kept);
+    step.put(key.clone(), known.kind, kept);
     step.warn((known.kind, &known.object), "NodeNotReady", message);
 }
 

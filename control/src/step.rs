@@ -6,7 +6,7 @@ use api::Object;
 use api::duration::rfc3339;
 use api::kinds::Kind;
 use jiff::Timestamp;
-use raft_store::{Value, Version};
+use raft_store::{Value, Version, View};
 
 use super::index::{Known, World};
 use super::key::ObjectKey;
@@ -69,6 +69,8 @@ pub struct Context<'a> {
     pub authority: &'a str,
     /// The cluster version. Every object is reconciled again when it is raised.
     pub version: Version,
+    /// The store, for keys that are not objects.
+    pub view: &'a View,
     pub silences: &'a Silences,
 }
 

@@ -15,8 +15,8 @@ use api::Object;
 use raft_store::View;
 use serde_json::json;
 
-use super::api_service::MEMBERS;
 use super::index::Known;
+use super::key::MEMBERS;
 use super::key::ObjectKey;
 use super::pod::quantity;
 use super::step::{Context, Step};

@@ -43,7 +43,9 @@ const TABLE: &[(&str, Answer)] = &[
     ("image import", IMPORT),
     (
         "export",
-        Meanwhile("'skein commit NAME IMAGE', then 'skein save IMAGE', exports a container as an image"),
+        Meanwhile(
+            "'skein commit NAME IMAGE', then 'skein save -o FILE IMAGE', exports a container as an image",
+        ),
     ),
     ("compose", COMPOSE),
     ("up", COMPOSE),
@@ -209,7 +211,7 @@ const TABLE: &[(&str, Answer)] = &[
     ("cluster-info", STATUS),
     ("api-resources", Kubectl),
     ("api-versions", Kubectl),
-    ("autoscale", Meanwhile("'skein scale' sets the number of replicas")),
+    ("autoscale", Meanwhile("'skein scale NAME --replicas=3' sets the number of replicas")),
     ("certificate", Kubectl),
     ("create service", Instead("use 'skein expose deployment/NAME --port=80'")),
     ("create clusterrole", Kubectl),

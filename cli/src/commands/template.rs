@@ -188,7 +188,7 @@ mod tests {
             assert_eq!(Template::parse(template).unwrap().fill(&image).unwrap(), text, "{template}");
         }
         for (template, words) in [
-            ("{{.Id", "has no"),
+            ("{{.Id", "unclosed"),
             ("{{range .RepoTags}}", "without a matching {{end}}"),
             ("{{(.Id}}", "cannot parse"),
             ("{{pad .Id 1 1}}", "unknown function"),

@@ -99,10 +99,10 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
     })
 }
 
-/// Whether the pod belongs to a Job that would not replace it.
-pub fn is_last_attempt(objects: &impl Objects, pod: &Object) -> bool {
+/// Whether the pod belongs to a Job that would not replace it, if it were one of `together` pods that are lost.
+pub fn is_last_attempt(objects: &impl Objects, pod: &Object, together: i64) -> bool {
     controller(pod).is_some_and(|(kind, _)| kind == "Job")
-        && owner(objects, pod).is_some_and(|job| !would_replace(&job, pod))
+        && owner(objects, pod).is_some_and(|job| !would_replace(&job, pod, together))
 }
 
 /// The pod's toleration of an unreachable node. Only one that names the taint counts: a pod that tolerates every taint still fails over.
@@ -123,5 +123,5 @@ pub fn tolerated_lease(pod: &Object) -> Option<u64> {
 
 /// The lease of an exclusive pod. A pod that would get no replacement has none, because freezing it would only harm it.
 pub fn lease(objects: &impl Objects, pod: &Object) -> Option<u64> {
-    tolerated_lease(pod).filter(|_| !is_pinned(objects, pod) && !is_last_attempt(objects, pod))
+    tolerated_lease(pod).filter(|_| !is_pinned(objects, pod) && !is_last_attempt(objects, pod, 1))
 }

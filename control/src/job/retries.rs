@@ -9,8 +9,9 @@ use super::indexed::Progress;
 use super::policy::{self, Verdict};
 use super::{marks, outcome};
 
-/// Whether the Job would start a replacement if this running pod were lost now. A suspended Job does so when it is resumed.
-pub fn would_replace(job: &Object, pod: &Object) -> bool {
+/// Whether the Job would start a replacement if this running pod were lost now, as one of `together` pods. A suspended Job does so when
+/// it is resumed.
+pub fn would_replace(job: &Object, pod: &Object, together: i64) -> bool {
     if job.is_deleting() || outcome::ended_at(job).is_some() || outcome::decided(job).is_some() {
         return false;
     }
@@ -18,7 +19,7 @@ pub fn would_replace(job: &Object, pod: &Object) -> bool {
     let counts = !pod.is_deleting() || marks::is_tracked(pod);
     let lost = marks::disrupted(pod, "");
     let verdict = if counts { policy::judge(job, &lost) } else { Verdict::Ignore };
-    let failed = job.int("/status/failed") + i64::from(verdict != Verdict::Ignore);
+    let failed = job.int("/status/failed") + if verdict == Verdict::Ignore { 0 } else { together };
     if matches!(verdict, Verdict::FailJob(_)) || failed > outcome::backoff_limit(job) {
         return false;
     }

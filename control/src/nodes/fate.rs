@@ -11,7 +11,7 @@ use raft_store::version;
 use crate::fencing::{self, LEASE_SECONDS, Record, policy};
 use crate::health::{self, Health};
 use crate::index::Known;
-use crate::key::ObjectKey;
+use crate::key::{MEMBERS, ObjectKey};
 use crate::pod::{Phase, PodFacts, Toleration};
 use crate::step::Context;
 
@@ -33,6 +33,8 @@ pub enum Fate {
 pub enum Reason {
     Lease,
     NotFenced,
+    /// The Node object is gone, but the node is still a member.
+    NodeDeleted,
     Pinned,
     LastAttempt,
     Toleration,
@@ -62,7 +64,11 @@ fn without_brake(
 ) -> Fate {
     let (is_exclusive, is_pinned) = (policy::is_exclusive(cx.world, pod), policy::is_pinned(cx.world, pod));
     let Some(node) = node else {
-        // The record is gone with the Node. A removed node cannot renew a lease; a member whose Node was deleted recreates it.
+        // The record is gone with the Node. A member recreates its Node; a node that was removed is presumed to be off.
+        if cx.view.get(format!("{MEMBERS}{}", facts.node).as_bytes()).is_some() && (is_exclusive || is_pinned)
+        {
+            return Fate::Stays(Reason::NodeDeleted);
+        }
         let lease = policy::tolerated_lease(pod).filter(|_| is_exclusive).unwrap_or(LEASE_SECONDS);
         return if is_exclusive || is_pinned { after_lease(cx, &facts.node, lease) } else { Fate::GivenUp };
     };
@@ -70,8 +76,7 @@ fn without_brake(
     if is_pinned && (!is_deleting || is_exclusive || !facts.claims.is_empty()) {
         return Fate::Stays(Reason::Pinned);
     }
-    let is_last_attempt = policy::is_last_attempt(cx.world, pod);
-    if is_exclusive && !is_last_attempt {
+    if is_exclusive && !policy::is_last_attempt(cx.world, pod, 1) {
         let record = Record::of(node);
         let never_started =
             cx.version >= version::FENCING && facts.phase == Phase::Pending && !record.lists(pod);
@@ -89,6 +94,13 @@ fn without_brake(
             Err(_) => Fate::Stays(reason),
         }
     };
+    // A Job's pods on one node are lost together, which can use up its retries at once.
+    let together = cx
+        .world
+        .counts(&facts.group)
+        .find(|(name, _)| *name == facts.node)
+        .map_or(1, |(_, count)| count.active);
+    let is_last_attempt = policy::is_last_attempt(cx.world, pod, together.max(1));
     match policy::toleration(pod) {
         _ if Health::of(node) == Health::Away => Fate::Stays(Reason::Other),
         _ if is_deleting => Fate::GivenUp,
@@ -123,9 +135,13 @@ impl Reason {
                 "The pod must run at most once and the node has no lease for it, so it is not replaced automatically. \
                  If the node is powered off, run 'skein node confirm-dead {node}'"
             ),
+            Reason::NodeDeleted => format!(
+                "Its Node object was deleted, but it is still a member and may be running the pod. If it is permanently off, \
+                 run 'skein node rm {node}'"
+            ),
             Reason::Pinned => "The pod cannot run on another node, so it waits for this one".into(),
             Reason::LastAttempt => format!(
-                "The Job has no retries left, so the pod counts as failed only after {LAST_ATTEMPT_SECONDS} s"
+                "Losing the pod would fail its Job, so it counts as failed only after {LAST_ATTEMPT_SECONDS} s"
             ),
             Reason::Toleration => {
                 format!("The pod stays for as long as it tolerates {}", health::UNREACHABLE)

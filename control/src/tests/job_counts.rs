@@ -128,7 +128,7 @@ fn a_lost_pod_is_replaced_exactly_when_would_replace_says_so() {
     ] {
         let mut bed = running(spec.clone());
         let pod = bed.active().remove(0);
-        assert_eq!(would_replace(&job(&bed), &pod), is_replaced, "{spec}");
+        assert_eq!(would_replace(&job(&bed), &pod, 1), is_replaced, "{spec}");
         bed.kill_node(pod.text("/spec/nodeName"));
         bed.pass(60);
         assert_eq!(counts(&bed), (0, failed, usize::from(is_replaced)), "{spec}");

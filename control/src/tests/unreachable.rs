@@ -219,3 +219,25 @@ fn the_last_attempt_of_a_job_outlives_a_short_partition_and_then_counts_as_faile
     assert_eq!(case.bed.get("Job", "once").unwrap().int("/status/failed"), 1);
     assert!(case.bed.active().is_empty());
 }
+
+#[test]
+fn pods_that_would_together_fail_their_job_outlive_a_short_partition() {
+    let mut work = job("work", 1);
+    work["spec"]["podReplacementPolicy"] = json!("TerminatingOrFailed");
+    (work["spec"]["parallelism"], work["spec"]["completions"]) = (json!(6), json!(6));
+    let mut case = Case::new("Job", work, true);
+    assert_eq!(case.bed.spread()[&case.node], 2);
+    case.mark(Health::Dead);
+    assert!(case.stays_for(44) && !case.stays_for(2));
+}
+
+#[test]
+fn deleting_the_node_object_of_a_member_does_not_bypass_fencing() {
+    let mut case = Case::new("StatefulSet", stateful_set("db", 1), false);
+    let node = case.node.clone();
+    case.bed.set_member(&node, true);
+    case.bed.delete("Node", &node, None);
+    assert!(case.stays_for(1_000));
+    case.bed.set_member(&node, false);
+    assert!(case.stays_for(12) && !case.stays_for(1));
+}

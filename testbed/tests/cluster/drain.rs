@@ -278,7 +278,7 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
     assert_says(&output, &affected);
     assert!(!output.contains(SMALL), "{output}");
     assert_says(&fails(world, 0, "node rm host2"), &affected);
-    assert_says(&fails(world, 0, "node confirm-dead host2"), &["is not unreachable"]);
+    assert_says(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
     assert_says(&fails(world, 1, "node reset --yes --run /run/other"), &["stop the agent first"]);
 
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
@@ -305,6 +305,9 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
     world.until("the images are lost", || events(world, "ImageLost", "only:1") == 1);
     assert!(holders(world, "only:1").is_empty() && holders(world, SMALL) == ["host1"]);
     assert_says(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
+    assert_says(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
+    world.host(1).kill(Kind::Silent).unwrap();
+    wait_for_state(world, 1, "dead");
     for _ in 0..2 {
         succeeds(world, 0, "node confirm-dead host2");
     }

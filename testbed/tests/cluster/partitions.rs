@@ -51,7 +51,7 @@ pub fn file(world: &World, index: usize, name: &str) -> String {
 /// A workload that writes each stage of its life into `/srv/NAME`.
 fn recording(kind: &str, name: &str, node: &str) -> Value {
     let line = format!(
-        "trap 'echo TERM >>/srv/{name}; sleep 1; echo flushed >>/srv/{name}; exit' TERM; \
+        "trap 'echo TERM >>/srv/{name}; sleep 3; echo flushed >>/srv/{name}; exit' TERM; \
          echo start >>/srv/{name}; while :; do sleep 0.2; done"
     );
     let mut workload = workload(kind, name, node, &line);
@@ -108,6 +108,18 @@ fn a_short_partition_restarts_nothing_that_must_stay_and_stops_replaced_pods_gra
     }
     assert!(world.run(0, &["skein", "events"]).contains("The pod cannot run on another node"));
     assert!(world.get(0, "job", "migration")["status"]["failed"].is_null());
+
+    // The grace period of a deletion starts when the node learns of it.
+    isolate(&world, victim);
+    until_state(&world, victim, "dead");
+    let path = "/api/v1/namespaces/default/pods/database-0";
+    let deleted = world.api(0).delete(&format!("{path}?gracePeriodSeconds=8")).unwrap();
+    let end: jiff::Timestamp = deleted["metadata"]["deletionTimestamp"].as_str().unwrap().parse().unwrap();
+    world.until("the grace period has passed for the cluster", || agent::clock::wall() > end);
+    assert_eq!(world.api(0).get(path).unwrap()["metadata"]["uid"], deleted["metadata"]["uid"]);
+    world.bed.heal().unwrap();
+    world.until("the database has been recreated", || life("database").ends_with(" start"));
+    assert_eq!(life("database"), "start preStop TERM flushed start");
 }
 
 #[test]

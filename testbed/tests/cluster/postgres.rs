@@ -12,7 +12,7 @@ use crate::world::World;
 const SERVER: &str = "chown postgres /data; mkdir -p /tmp; chmod 1777 /tmp
 as='setpriv --reuid postgres --regid postgres --init-groups'
 [ -e /data/db/PG_VERSION ] || $as initdb -D /data/db -A trust
-grep -q samenet /data/db/pg_hba.conf || printf 'host all all samenet trust\\nhost all all all trust\\n' >>/data/db/pg_hba.conf
+echo 'host all all all trust' >/data/db/pg_hba.conf
 exec $as postgres -D /data/db -h '*' -k /tmp";
 
 /// Inserts rows forever, and records each commit that the server acknowledges.

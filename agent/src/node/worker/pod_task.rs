@@ -52,6 +52,8 @@ pub struct PodTask {
     shared: Arc<Shared>,
     /// The runtime has a copy of the pod's object.
     is_saved: bool,
+    /// When this task first saw that the pod is being deleted.
+    deletion_seen: Option<jiff::Timestamp>,
     /// How often the pod has been thawed.
     thaws: u32,
     /// The failure that was logged last; it is not logged again.
@@ -123,6 +125,7 @@ impl PodTask {
             wake,
             shared,
             is_saved: false,
+            deletion_seen: None,
             thaws: 0,
             logged: None,
             last: None,

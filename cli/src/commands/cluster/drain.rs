@@ -280,15 +280,24 @@ async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError
         left.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
         let ends = left.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
         let Some(last) = ends.max().map(|last: jiff::Timestamp| last.as_second()) else { return Ok(()) };
+        let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
+        let advice = format!("If the node is powered off, run 'skein node confirm-dead {name}'");
         if clock::wall().as_second() > last + PATIENCE {
-            let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
             return Err(CommandError::Usage(format!(
-                "{} did not terminate on {name} in time: check with 'skein node ls' that the node's agent is responding",
+                "{} did not terminate on {name} in time: check with 'skein node ls' that the node's agent is responding. {advice}",
                 names.join(", ")
             )));
         }
         if !std::mem::replace(&mut told, true) {
             println!("Waiting for {} pods to terminate...", left.len());
+            let node = client.get(&format!("/api/v1/nodes/{name}")).await.unwrap_or_default();
+            let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+            if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {
+                println!(
+                    "\"{name}\" is unreachable and cannot confirm that {} stopped. {advice}.",
+                    names.join(", ")
+                );
+            }
         }
         tokio::time::sleep(LOOK).await;
     }

@@ -168,7 +168,7 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
     );
     if pods.unwrap_or_default().iter().any(runs_at_most_once) {
         println!(
-            "Note: \"{name}\" still has pods of StatefulSets or Jobs. Pods that must run at most once are replaced only after their lease has expired (about 13 s)."
+            "Note: \"{name}\" still has pods of StatefulSets or Jobs. Pods that must run at most once are replaced after about 13 s plus their toleration. Make sure that the node is powered off or reset: it does not freeze pods that have no lease, so they would run twice."
         );
     }
     for note in image_notes(&client.get("/skein/v1/cluster").await.unwrap_or_default()) {
@@ -190,7 +190,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
         let node = client.get(&path).await?;
         let Some(taints) = out_of_service_taints(&node) else {
             return Err(CommandError::Usage(format!(
-                "node \"{name}\" is not unreachable (its Ready condition is not Unknown), so it cannot be confirmed dead: power it off and wait until 'skein node ls' shows it as dead, or move its pods with 'skein node drain {name}'"
+                "node \"{name}\" still responds, so its pods may be running: power it off and wait until 'skein node ls' shows it as dead, or move its pods with 'skein node drain {name}'"
             )));
         };
         // With the resource version, the patch fails if the node has returned in the meantime.
@@ -206,10 +206,13 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
     Err(CommandError::Usage(format!("node \"{name}\" was modified concurrently: try again")))
 }
 
-/// The node's taints including the out-of-service taint, or `None` if the node is not unreachable.
+/// The node's taints including the out-of-service taint, or `None` if its agent or its kernel still responds.
 fn out_of_service_taints(node: &Value) -> Option<Vec<Value>> {
     let conditions = node["status"]["conditions"].as_array()?;
-    conditions.iter().find(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")?;
+    let ready = conditions.iter().find(|condition| condition["type"] == "Ready")?;
+    if ready["status"] != "Unknown" || ready["reason"] == "AgentAway" {
+        return None;
+    }
     let mut taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
     if !taints.iter().any(|taint| taint["key"] == OUT_OF_SERVICE && taint["effect"] == "NoExecute") {
         taints.push(json!({"key": OUT_OF_SERVICE, "value": "confirmed-dead", "effect": "NoExecute"}));
@@ -226,6 +229,9 @@ mod tests {
         let node = |ready: &str, taints: &[Value]| json!({"spec": {"taints": taints}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         assert_eq!(out_of_service_taints(&node("True", &[])), None);
         assert_eq!(out_of_service_taints(&node("False", &[])), None);
+        let mut away = node("Unknown", &[]);
+        away["status"]["conditions"][0]["reason"] = json!("AgentAway");
+        assert_eq!(out_of_service_taints(&away), None);
         let other = json!({"key": "other", "effect": "NoSchedule"});
         let taints = out_of_service_taints(&node("Unknown", std::slice::from_ref(&other))).unwrap();
         assert_eq!(

@@ -2,14 +2,17 @@
 //!
 //! `control::fencing` grants the leases, and [`plan`] decides what runs next.
 
-use api::{Object, containers, keys};
+use api::{Object, containers, duration, keys};
 use control::fencing;
 use images::files;
+use jiff::{SignedDuration, Timestamp};
 use runtime::state::PodState;
+use serde_json::json;
 use tokio::sync::mpsc;
 use tracing::warn;
 
 use super::PodTask;
+use crate::clock;
 use crate::node::worker::{plan, pods};
 use crate::objects::decode_object;
 use crate::objects::events::Report;
@@ -30,7 +33,17 @@ impl PodTask {
             }
         }
         self.is_saved = state.is_some_and(|state| state.sandboxed);
-        self.shared.replaced.get(&self.uid).or(stored)
+        self.shared.replaced.get(&self.uid).or(stored).map(|pod| self.with_full_grace(pod))
+    }
+
+    /// The grace period counts from when this node learns of the deletion, which a partition can delay.
+    fn with_full_grace(&mut self, mut pod: Object) -> Object {
+        let Ok(end) = pod.text("/metadata/deletionTimestamp").parse::<Timestamp>() else { return pod };
+        let seen = *self.deletion_seen.get_or_insert_with(clock::wall);
+        let grace = SignedDuration::from_secs(pod.int("/metadata/deletionGracePeriodSeconds"));
+        let end = seen.checked_add(grace).map_or(end, |own| own.max(end));
+        pod.set(&["metadata", "deletionTimestamp"], json!(duration::rfc3339(end)));
+        pod
     }
 
     /// Whether the pod may get a sandbox and start containers.

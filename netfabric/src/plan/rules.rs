@@ -73,7 +73,7 @@ impl Wanted {
     /// Computes the two transactions. Both are empty if the table is up to date.
     pub fn changes(&self, observed: Option<&Table>) -> Changes {
         let Some(table) = observed.filter(|table| table.version == VERSION) else {
-            return self.from_scratch();
+            return self.rebuild_all();
         };
         let put_chains: Vec<Chain> =
             self.chains.iter().filter(|chain| !is_installed(chain, table)).cloned().collect();
@@ -91,7 +91,7 @@ impl Wanted {
         }
     }
 
-    fn from_scratch(&self) -> Changes {
+    fn rebuild_all(&self) -> Changes {
         let first = Transaction {
             fresh: true,
             put_chains: self.chains.clone(),

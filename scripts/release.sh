@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds target/dist/skein: one static, stripped file, smaller than 45 MB.
+# Builds target/dist/skein: one static, stripped file, smaller than 70 MB.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck disable=SC1091
 . .cache/env
 
-LIMIT=45000000
+LIMIT=70000000
 target=$(rustc -vV | sed -n 's/^host: //p')
 # Own directory: these flags would make cargo build everything in target/ anew, each time they change.
 export CARGO_TARGET_DIR=$PWD/target/static

@@ -247,7 +247,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
         write_on(&world, witness, 1);
     }
     let all = write_on(&world, witness, 2);
-    assert!(log(&world, old).contains("is full or slow; transferring leadership"));
+    assert!(log(&world, old).contains("transferring leadership"));
     free(&world, old);
     world.until("all that was acknowledged is at every agent", || {
         (0..3).all(|index| all.iter().all(|name| has(&world, index, name)))

@@ -156,6 +156,14 @@ impl Paused {
         let inside = world.host(index).agent_pid().unwrap().unwrap();
         let paused = Paused(Pid::from_raw(world.host(index).machine_pid(inside).unwrap().unwrap()));
         kill(paused.0, Signal::SIGSTOP).unwrap();
+        // The signal is asynchronous: the other threads keep running until one thread has received it.
+        world.until("all threads of the agent are stopped", || {
+            let mut threads = std::fs::read_dir(format!("/proc/{}/task", paused.0)).unwrap().flatten();
+            threads.all(|thread| {
+                let status = std::fs::read_to_string(thread.path().join("status"));
+                status.is_ok_and(|status| status.contains("State:\tT"))
+            })
+        });
         paused
     }
 }

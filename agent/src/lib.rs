@@ -5,6 +5,7 @@
 //! [`node::worker::plan`]), and the drivers around them do the I/O. The modules are layered, as listed in
 //! ARCHITECTURE.md.
 
+mod access;
 pub mod clock;
 mod cluster;
 pub mod config;

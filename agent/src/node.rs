@@ -9,7 +9,6 @@ pub(crate) mod fabric;
 pub(crate) mod fencing;
 pub(crate) mod images;
 pub(crate) mod ingress;
-mod object_cache;
 mod resolv_conf;
 mod rule_failures;
 pub(crate) mod shutdown;

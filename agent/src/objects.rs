@@ -6,6 +6,7 @@
 pub(crate) mod admission;
 mod budget;
 pub(crate) mod delete;
+mod guards;
 pub(crate) mod holds;
 pub(crate) mod list;
 pub(crate) mod namespace;
@@ -16,6 +17,8 @@ pub(crate) mod sealed;
 mod secret;
 mod service;
 
+use std::sync::Arc;
+
 use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
@@ -24,6 +27,7 @@ use api::{Object, decode, defaults, idle, keys, patch, validate};
 use raft_store::{Revision, View};
 use serde_json::json;
 
+use crate::access::Caller;
 use crate::clock;
 use crate::keyring::data_keys::KeyAccess;
 use crate::store::{Store, TransactError};
@@ -109,9 +113,15 @@ const MAX_ATTEMPTS: usize = 8;
 pub struct Objects {
     pub store: Store,
     pub keys: KeyAccess,
+    /// On whose behalf it writes. `None` for the agent itself.
+    pub caller: Option<Arc<Caller>>,
 }
 
 impl Objects {
+    pub fn on_behalf_of(&self, caller: &Arc<Caller>) -> Objects {
+        Objects { caller: Some(caller.clone()), ..self.clone() }
+    }
+
     /// A view with the requested freshness.
     pub async fn view(&self, freshness: Freshness) -> Result<View, ApiError> {
         match freshness {
@@ -165,6 +175,15 @@ impl Objects {
                 allocated => allocated?,
             };
             validate::create(kind, &new)?;
+            self.caller.iter().for_each(|caller| caller.notes().created = Some(new.name().into()));
+            match self.guard(kind, None, &new) {
+                // A rejection must not rest on a stale view.
+                Err(_) if attempt == 0 => {
+                    self.view(Freshness::Linearizable).await?;
+                    continue;
+                }
+                checked => checked?,
+            }
             if options.dry_run {
                 return Ok(Written { object: new.with_resource_version(view.revision().0), warnings });
             }
@@ -307,7 +326,8 @@ impl Objects {
             let mut new = requested;
             admission::prepare_update(target.kind, options.part, &old, &mut new);
             let admitted = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64)
-                .and_then(|extra| validate::update(target.kind, &old, &new).map(|()| extra));
+                .and_then(|extra| validate::update(target.kind, &old, &new).map(|()| extra))
+                .and_then(|extra| self.guard(target.kind, Some(&old), &new).map(|()| extra));
             let extra = match admitted {
                 Err(_) if attempt == 0 => continue,
                 admitted => admitted?,

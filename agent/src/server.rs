@@ -1,16 +1,20 @@
 //! The API server: the Kubernetes API and skein's own, on port 6443 (TLS) and on a Unix socket for root.
 //!
-//! Identifies the caller and routes the request. Object semantics are in [`crate::objects`].
+//! Authenticates, authorizes, audits and routes each request. Object semantics are in [`crate::objects`].
 
+pub(crate) mod audit;
+mod authentication;
 pub(crate) mod certificates;
 mod conversion;
 mod eviction;
 pub(crate) mod http;
+mod impersonation;
 pub(crate) mod listen;
 pub(crate) mod lists;
 pub(crate) mod passwords;
 pub(crate) mod path;
 pub(crate) mod peer_requests;
+mod permissions;
 pub mod pod_streams;
 pub(crate) mod proxy;
 mod readiness;
@@ -26,9 +30,10 @@ use std::sync::Arc;
 use api::errors::ApiError;
 use api::{discovery, openapi, tables};
 use hyper::body::Incoming;
-use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, Request};
 
+pub use crate::access::User;
+use crate::access::{AUTHENTICATED, Attributes, Authorizer, Caller};
 use crate::cluster::Cluster;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::lifecycle::Lifecycle;
@@ -40,8 +45,11 @@ use crate::objects::Objects;
 use crate::recovery::Recovery;
 use crate::server::passwords::Passwords;
 use crate::server::pod_streams::PodAccess;
+use audit::{AuditLog, Entry};
 use http::{Answer, Reply};
-use path::Route;
+use listen::Connection;
+use path::{Query, Route};
+use permissions::Asked;
 
 /// The handles of the API's handlers. Only the routers see all of them, and pass on those that a handler uses.
 pub(crate) struct ApiServer {
@@ -54,80 +62,118 @@ pub(crate) struct ApiServer {
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,
     pub passwords: Arc<Passwords>,
+    pub authorizer: Authorizer,
+    pub audit: AuditLog,
     pub lifecycle: Lifecycle,
 }
 
-/// The user who makes a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct User {
-    pub name: String,
-    pub groups: Vec<String>,
-    /// Connected through this node's Unix socket.
-    pub local: bool,
-}
-
-impl User {
-    /// Root on this machine, by the unix socket.
-    pub fn root() -> User {
-        User { name: "root".into(), groups: vec!["system:masters".into()], local: true }
-    }
-
-    /// An authenticated remote user.
-    pub fn remote(name: &str, is_admin: bool) -> User {
-        let groups = if is_admin { vec!["system:masters".into()] } else { Vec::new() };
-        User { name: name.into(), groups, local: false }
-    }
-
-    /// In this release administrators may do everything, and other users nothing.
-    pub fn is_admin(&self) -> bool {
-        self.groups.iter().any(|group| group == "system:masters")
-    }
-
-    /// The user that a request is authorized as. With `kubectl --as`, it gets the named user's permissions.
-    fn impersonate(self, headers: &HeaderMap) -> Result<User, ApiError> {
-        let Some(name) = headers.get("impersonate-user") else { return Ok(self) };
-        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-        let groups = headers.get_all("impersonate-group").iter().map(text).collect();
-        let other = User { name: text(name), groups, local: false };
-        if other.is_admin() {
-            return Ok(other);
-        }
-        let why =
-            format!("User \"{}\" is not authorized: only the group system:masters has access", other.name);
-        Err(ApiError::Forbidden(why))
-    }
-}
-
-/// Answers one request.
-pub(crate) async fn answer(server: Arc<ApiServer>, user: Option<User>, request: Request<Incoming>) -> Answer {
-    let wants_plain = request.uri().path().ends_with("z");
-    match route(&server, user, request).await {
-        Ok(answer) => answer,
-        Err(ApiError::NoSuchPath) if !wants_plain => http::plain(404, "404 page not found\n"),
-        Err(error) => http::status(&error),
-    }
-}
-
-async fn route(server: &ApiServer, user: Option<User>, request: Request<Incoming>) -> Reply {
+/// Answers one request. `user` is that of the connection.
+pub(crate) async fn answer(
+    server: Arc<ApiServer>,
+    user: Option<User>,
+    mut request: Request<Incoming>,
+) -> Answer {
     let path = request.uri().path().trim_end_matches('/').to_string();
     if let "/healthz" | "/livez" | "/readyz" = path.as_str() {
-        return Ok(readiness::answer(&server.cluster.store, &server.lifecycle, &path).await);
+        return readiness::answer(&server.cluster.store, &server.lifecycle, &path).await;
     }
-    if server.lifecycle.is_removed() && user.as_ref().is_none_or(|user| !user.local) {
-        return http::refuse(request, ApiError::Unavailable(removal::MESSAGE.into())).await;
+    let mut entry = Entry::begin(&server.audit, &request);
+    let reply = match admit(&server, user, &path, &mut request, &mut entry).await {
+        Ok((caller, wanted)) => {
+            let reply = route(&server, &caller, wanted, request).await;
+            reply.map(|answer| http::with_warnings(answer, &caller.notes().warnings))
+        }
+        Err(error) => http::refuse(request, error).await,
+    };
+    let answer = match reply {
+        Ok(answer) => answer,
+        Err(ApiError::NoSuchPath) if !path.ends_with('z') => http::plain(404, "404 page not found\n"),
+        Err(error) => http::status(&error),
+    };
+    entry.code = Some(answer.status().as_u16());
+    answer
+}
+
+/// Authenticates and authorizes a request. Every handler is behind this check.
+async fn admit(
+    server: &ApiServer,
+    presented: Option<User>,
+    path: &str,
+    request: &mut Request<Incoming>,
+    entry: &mut Entry,
+) -> Result<(Arc<Caller>, Route), ApiError> {
+    if server.lifecycle.is_removed() && presented.as_ref().is_none_or(|user| !user.local) {
+        return Err(ApiError::Unavailable(removal::MESSAGE.into()));
     }
-    let Some(user) = user.filter(User::is_admin) else {
-        return http::refuse(request, ApiError::Unauthorized).await;
+    let mut user =
+        authentication::authenticate(presented).ok_or(ApiError::Unauthorized)?.with_group(AUTHENTICATED);
+    request.extensions().get().into_iter().for_each(Connection::mark_authenticated);
+    entry.user = Some(user.clone());
+    if let Some(other) = impersonation::take(request.headers_mut())? {
+        require(server, &user, &impersonation::permissions(&other), entry).await?;
+        user = impersonation::completed(other);
+        entry.impersonated = Some(user.clone());
+    }
+    let route = path::parse(path);
+    let asked = Asked::new(request.method(), path, route.as_ref().ok(), &Query::parse(request.uri().query()));
+    let permissions = asked.permissions(route.as_ref().ok());
+    require(server, &user, &permissions, entry).await?;
+    permissions
+        .first()
+        .filter(|wanted| audit::is_notable(wanted))
+        .into_iter()
+        .for_each(|wanted| entry.describe(wanted));
+    let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
+    entry.caller = Some(caller.clone());
+    Ok((caller, route?))
+}
+
+async fn require(
+    server: &ApiServer,
+    user: &User,
+    all: &[Attributes<'_>],
+    entry: &mut Entry,
+) -> Result<(), ApiError> {
+    for wanted in all {
+        server.authorizer.require(user, wanted).await.inspect_err(|_| {
+            entry.describe(wanted);
+            entry.code = Some(403);
+        })?;
+    }
+    Ok(())
+}
+
+/// Serves a store stream for as long as its user may use one. The protocol has no errors, so a denial closes it.
+pub(crate) async fn serve_store_stream<S>(
+    server: &ApiServer,
+    presented: Option<User>,
+    connection: Connection,
+    stream: S,
+) where
+    S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
+{
+    let mut request = Request::new(());
+    request.extensions_mut().insert(connection);
+    let (mut entry, wanted) = (Entry::begin(&server.audit, &request), permissions::store_stream());
+    entry.describe(&wanted);
+    entry.code = Some(401);
+    let Some(user) = authentication::authenticate(presented).map(|user| user.with_group(AUTHENTICATED))
+    else {
+        return;
     };
-    let user = match user.impersonate(request.headers()) {
-        Ok(user) => user,
-        Err(error) => return http::refuse(request, error).await,
-    };
-    let accept = http::Accept::of(&request);
-    let wanted = match path::parse(&path) {
-        Ok(wanted) => wanted,
-        Err(error) => return http::refuse(request, error).await,
-    };
+    entry.user = Some(user.clone());
+    if require(server, &user, &[wanted], &mut entry).await.is_ok() {
+        entry.code = Some(101);
+        drop(entry);
+        tokio::select! {
+            () = store_stream::serve(stream, server.cluster.store.clone()) => {}
+            () = server.authorizer.until_denied(&user, &wanted), if !user.is_admin() => {}
+        }
+    }
+}
+
+async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request: Request<Incoming>) -> Reply {
+    let (accept, objects) = (http::Accept::of(&request), &server.objects.on_behalf_of(caller));
     if server.lifecycle.is_removed() && matches!(wanted, Route::Resource(_)) {
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }
@@ -149,8 +195,8 @@ async fn route(server: &ApiServer, user: Option<User>, request: Request<Incoming
         }
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
-        Route::Review(kind) => reviews::answer(kind, &user, request).await,
-        Route::Own(rest) => skein_api::answer(server, &user, &rest, request).await,
+        Route::Review(kind, namespace) => reviews::answer(kind, &namespace, caller, request).await,
+        Route::Own(rest) => skein_api::answer(server, &caller.user, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
             (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, &request).await,
             (Method::GET | Method::POST, Some("exec" | "attach")) => {
@@ -159,14 +205,14 @@ async fn route(server: &ApiServer, user: Option<User>, request: Request<Incoming
             (Method::GET | Method::POST, Some("portforward")) => {
                 pod_streams::forward(&server.access, &resource, request).await
             }
-            (Method::POST, Some("eviction")) => eviction::answer(&server.objects, &resource, request).await,
+            (Method::POST, Some("eviction")) => eviction::answer(objects, &resource, request).await,
             (_, Some("log" | "exec" | "attach" | "portforward" | "eviction")) => {
                 http::refuse(request, ApiError::MethodNotAllowed).await
             }
-            (_, Some("proxy")) => proxy::answer(&server.objects, &resource, request).await,
+            (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,
             _ => match resource.kind.newer() {
-                Some(newer) => conversion::answer(&server.objects, resource, newer, accept, request).await,
-                None => resources::answer(&server.objects, resource, accept, request).await,
+                Some(newer) => conversion::answer(objects, resource, newer, accept, request).await,
+                None => resources::answer(objects, resource, accept, request).await,
             },
         },
     }
@@ -178,24 +224,5 @@ pub fn include(text: Option<&str>) -> tables::Include {
         Some("None") => tables::Include::None,
         Some("Object") => tables::Include::Object,
         _ => tables::Include::Metadata,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_impersonated_request_has_the_named_users_permissions() {
-        let judged = |headers: &[(&'static str, &'static str)]| {
-            let headers = headers.iter().map(|(name, value)| {
-                (hyper::header::HeaderName::from_static(name), HeaderValue::from_static(value))
-            });
-            User::root().impersonate(&headers.collect()).map(|user| user.name)
-        };
-        assert_eq!(judged(&[]), Ok("root".into()));
-        assert_eq!(judged(&[("impersonate-user", "jane")]).unwrap_err().code_and_reason().0, 403);
-        let admin = [("impersonate-user", "jane"), ("impersonate-group", "system:masters")];
-        assert_eq!(judged(&admin), Ok("jane".into()));
     }
 }

@@ -7,6 +7,7 @@ mod decode;
 mod driver_backlog;
 mod forward;
 pub(crate) mod full_disks;
+pub mod object_cache;
 mod prefix_changes;
 mod read_batches;
 mod replica_thread;

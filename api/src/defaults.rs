@@ -87,6 +87,12 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             );
         }
         "core.v1.ServiceSpec" => service(map),
+        "rbac.v1.Subject" | "rbac.v1.RoleRef"
+            if map.get("kind").is_some_and(|kind| kind != "ServiceAccount")
+                && map.get("apiGroup").is_none_or(|group| group == "") =>
+        {
+            map.insert("apiGroup".into(), json!("rbac.authorization.k8s.io"));
+        }
         "apps.v1.DeploymentStrategy" if map.get("type") == Some(&json!("RollingUpdate")) => {
             let rolling = map.entry("rollingUpdate").or_insert_with(|| json!({}));
             if let Value::Object(rolling) = rolling {

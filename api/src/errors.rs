@@ -67,6 +67,9 @@ pub enum ApiError {
     Unauthorized,
     #[error("{0}")]
     Forbidden(String),
+    /// Authorization or admission rejected the request. `name` is empty for a collection, and `resource` for a URL.
+    #[error("{}forbidden: {why}", subject(resource, name))]
+    Denied { resource: String, name: String, why: String },
     #[error("the server does not allow this method on the requested resource")]
     MethodNotAllowed,
     #[error("the body of the request was in an unknown format - accepted media types include: {accepted}")]
@@ -99,6 +102,14 @@ pub enum ApiError {
     Internal(String),
 }
 
+fn subject(resource: &str, name: &str) -> String {
+    match (resource, name) {
+        ("", _) => String::new(),
+        (_, "") => format!("{resource} is "),
+        _ => format!("{resource} {name:?} is "),
+    }
+}
+
 fn list_causes(causes: &[Cause]) -> String {
     let texts: Vec<String> =
         causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
@@ -115,7 +126,7 @@ impl ApiError {
             ApiError::Invalid { .. } => (422, "Invalid"),
             ApiError::BadRequest(_) => (400, "BadRequest"),
             ApiError::Unauthorized => (401, "Unauthorized"),
-            ApiError::Forbidden(_) => (403, "Forbidden"),
+            ApiError::Forbidden(_) | ApiError::Denied { .. } => (403, "Forbidden"),
             ApiError::MethodNotAllowed => (405, "MethodNotAllowed"),
             ApiError::UnsupportedMediaType { .. } => (415, "UnsupportedMediaType"),
             ApiError::NotAcceptable => (406, "NotAcceptable"),
@@ -146,13 +157,11 @@ impl ApiError {
         match self {
             ApiError::NotFound { resource, name }
             | ApiError::AlreadyExists { resource, name }
-            | ApiError::Conflict { resource, name, .. } => {
+            | ApiError::Conflict { resource, name, .. }
+            | ApiError::Denied { resource, name, .. } => {
                 let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-                let mut details = json!({"name": name, "kind": plural});
-                if !group.is_empty() {
-                    details["group"] = json!(group);
-                }
-                Some(details)
+                let fields = [("name", name.as_str()), ("kind", plural), ("group", group)];
+                Some(fields.into_iter().filter(|(_, value)| !value.is_empty()).collect())
             }
             ApiError::Invalid { kind, group, name, causes } => {
                 let causes: Vec<Value> = causes

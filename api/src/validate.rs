@@ -12,6 +12,7 @@ pub mod network;
 pub mod network_policy;
 mod placement;
 pub(crate) mod pod;
+pub mod rbac;
 pub mod service;
 pub mod sets;
 pub mod volume;

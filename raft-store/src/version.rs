@@ -32,6 +32,8 @@ pub const NEWEST: Version = Version(5);
 pub const FENCING: Version = Version(5);
 /// Added image records with a manifest for each CPU architecture.
 pub const PLATFORMS: Version = Version(5);
+/// Added default roles, Pod Security admission, service account tokens and revocable credentials.
+pub const ACCESS_CONTROL: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

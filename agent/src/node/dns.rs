@@ -22,8 +22,8 @@ use tracing::warn;
 use crate::cluster::Cluster;
 use crate::node::fabric::networks::{NetworkChoice, Networks};
 use crate::node::fabric::services::{address, is_ready, port_number, service_key, unready};
-use crate::node::object_cache::{Key, ObjectCache};
 use crate::node::{has_ended, resolv_conf};
+use crate::store::object_cache::{Key, ObjectCache};
 
 /// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

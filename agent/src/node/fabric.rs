@@ -35,7 +35,7 @@ use crate::clock::spawn;
 use crate::config::PublishAddresses;
 use crate::identity::roster;
 use crate::identity::roster::{Member, Roster, in_view};
-use crate::node::object_cache::ObjectCache;
+use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, Store, Subscription};
 use control::health::Health;
 use services::{Excluded, Services};

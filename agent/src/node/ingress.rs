@@ -19,7 +19,6 @@ use api::typed::{EndpointSlice, Ingress, IngressClass, Namespace, Node, Secret, 
 use api::{Object, ingress, keys};
 use raft_store::{Revision, View};
 
-use super::object_cache::ObjectCache;
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::members::lifecycle::Lifecycle;
@@ -28,6 +27,7 @@ use crate::node::ingress::ports::{IngressState, Listening};
 use crate::objects::Objects;
 use crate::objects::sealed::Opener;
 use crate::store::decode_object;
+use crate::store::object_cache::ObjectCache;
 use backends::Backends;
 use ports::Ports;
 

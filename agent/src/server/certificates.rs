@@ -51,7 +51,7 @@ impl Certificates {
         self.0.verify_client_cert(own, others, now).ok()?;
         let (name, groups) = pki::subject(own).ok()?;
         let (_, until_s) = pki::validity(own).ok()?;
-        Some(Authenticated { user: User { name, groups, local: false }, until_s })
+        Some(Authenticated { user: User { name, groups, ..User::default() }, until_s })
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::convert::Infallible;
 use std::fs::{File, TryLockError};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,18 +19,17 @@ use ingress::clients::{Clients, Requests, Streams, UNREAD, are_limited};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info};
 
-use super::User;
 use super::certificates::{Authenticated, Certificates};
 use super::http::Answer;
-use super::store_stream::{self, protocol};
+use super::store_stream::protocol;
+use super::{ApiServer, User, serve_store_stream};
 use crate::clock::{self, spawn};
 use crate::identity::credential::Credential;
-use crate::store::Store;
 
 /// Timeout of a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -79,14 +78,14 @@ pub type Pending = std::pin::Pin<Box<dyn Future<Output = Answer> + Send>>;
 pub struct ListenerOptions {
     handler: Handler,
     /// If set, store streams are served too.
-    store: Option<Store>,
+    store: Option<Arc<ApiServer>>,
     /// The number and the lifetime of connections without a client certificate.
     max_unauthenticated: usize,
     stranger_time: Duration,
 }
 
 impl ListenerOptions {
-    pub fn of_api(handler: Handler, store: Store) -> ListenerOptions {
+    pub fn of_api(handler: Handler, store: Arc<ApiServer>) -> ListenerOptions {
         ListenerOptions {
             handler,
             store: Some(store),
@@ -106,8 +105,28 @@ impl ListenerOptions {
     }
 }
 
+/// The connection of a request, which is among the request's extensions.
+#[derive(Clone, Default)]
+pub struct Connection {
+    /// `None` on the Unix socket.
+    pub peer: Option<IpAddr>,
+    /// Whether the client presented a certificate, valid or not.
+    pub has_certificate: bool,
+    authenticated: Arc<Notify>,
+}
+
+impl Connection {
+    /// Lifts the limits on connections without a certificate, which would cut off a token's watches.
+    pub fn mark_authenticated(&self) {
+        self.authenticated.notify_one();
+    }
+}
+
 /// One connection's requests and timeouts.
 struct Session {
+    connection: Connection,
+    /// What the connection occupies until it is authenticated.
+    slot: Option<Box<dyn Send>>,
     requests: Requests,
     /// How long it may have no request in flight.
     idle: Option<Duration>,
@@ -118,7 +137,13 @@ struct Session {
 impl Default for Session {
     /// API clients may pause for long, as in `skein logs | less`.
     fn default() -> Session {
-        Session { requests: Requests::default(), idle: are_limited().then_some(IDLE), unread: None }
+        Session {
+            connection: Connection::default(),
+            slot: None,
+            requests: Requests::default(),
+            idle: are_limited().then_some(IDLE),
+            unread: None,
+        }
     }
 }
 
@@ -162,7 +187,7 @@ pub fn https(
                 continue;
             }
             let (stream, entry) = clients.track(stream, peer.ip());
-            let session = Session { requests: stream.requests(), unread, ..Session::default() };
+            let mut session = Session { requests: stream.requests(), unread, ..Session::default() };
             let max_unauthenticated = max_unauthenticated.clone();
             let (acceptor, certificates) = (acceptor.clone(), certificates.clone());
             let options = options.clone();
@@ -176,17 +201,24 @@ pub fn https(
                             return debug!(%peer, "too many unauthenticated connections");
                         }
                         // A client with a certificate needs no slot after the handshake, and is never shed.
-                        let _held = proved.is_none().then_some((slot, entry));
-                        let admin = proved.as_ref().filter(|proved| proved.user.is_admin());
-                        let is_store_stream = stream.get_ref().1.alpn_protocol() == Some(protocol::ALPN);
-                        match (options.store.filter(|_| is_store_stream), admin) {
-                            (Some(store), Some(admin)) => {
-                                while_valid(admin, store_stream::serve(stream, store)).await;
+                        session.slot = proved.is_none().then_some(Box::new((slot, entry)));
+                        let tls = stream.get_ref().1;
+                        session.connection.peer = Some(peer.ip());
+                        session.connection.has_certificate = tls.peer_certificates().is_some();
+                        let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
+                        match (options.store.filter(|_| is_store_stream), proved) {
+                            (Some(server), Some(proved)) => {
+                                let user = Some(proved.user.clone());
+                                while_valid(
+                                    &proved,
+                                    serve_store_stream(&server, user, session.connection, stream),
+                                )
+                                .await;
                             }
-                            (Some(_), None) => {
-                                debug!(%peer, "rejected a store stream without the administrator's certificate")
+                            (Some(server), None) => {
+                                serve_store_stream(&server, None, session.connection, stream).await
                             }
-                            (None, _) => {
+                            (None, proved) => {
                                 serve_proved(stream, proved, options.handler, options.stranger_time, session)
                                     .await
                             }
@@ -285,17 +317,22 @@ async fn serve_proved<S>(
     proved: Option<Authenticated>,
     handler: Handler,
     max_unauthenticated: Duration,
-    session: Session,
+    mut session: Session,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let is_stranger = proved.is_none();
-    let serving = serve(stream, move || still(&proved), handler, session);
-    if is_stranger {
+    let (is_stranger, slot) = (proved.is_none(), session.slot.take());
+    let authenticated = session.connection.authenticated.clone();
+    let expired = async move {
+        if !is_stranger || tokio::time::timeout(max_unauthenticated, authenticated.notified()).await.is_ok() {
+            drop(slot);
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::select! {
+        () = serve(stream, move || still(&proved), handler, session) => {}
         // The timeout needs no response: the client has had one, or has sent nothing.
-        let _ = tokio::time::timeout(max_unauthenticated, serving).await;
-    } else {
-        serving.await;
+        () = expired => {}
     }
 }
 
@@ -305,10 +342,11 @@ async fn serve<S>(stream: S, user: impl Fn() -> Option<User>, handler: Handler, 
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Session { requests, idle, unread } = session;
+    let Session { connection, requests, idle, unread, .. } = session;
     let (is_known, mut is_closing, mut seen) = (user().is_some(), false, 0);
     let counted = requests.clone();
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(connection.clone());
         let (in_flight, answer) = (counted.begin(), handler(user(), request));
         async move { Ok::<_, Infallible>(in_flight.until_end_of(answer.await)) }
     });

@@ -65,6 +65,11 @@ fn given(headers: &HeaderMap) -> Option<(String, String)> {
     (!name.is_empty()).then(|| (name.into(), password.into()))
 }
 
+/// The user that a failed login names, for the audit log. An unknown name may be a mistyped password.
+pub fn claimed_user(view: &View, headers: &HeaderMap) -> Option<User> {
+    Some(User::remote(find(view, &given(headers)?.0)?.name(), false))
+}
+
 /// The user name or password is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BadCredentials;

@@ -17,8 +17,8 @@ pub enum Route {
     /// `/skein/v1/...`, the rest of the path.
     Own(String),
     Resource(Resource),
-    /// The collection of a kind that is only created.
-    Review(&'static Kind),
+    /// The collection of a kind that is only created, and its namespace if it has one.
+    Review(&'static Kind, String),
 }
 
 /// A collection, an object, or a subresource.
@@ -53,8 +53,13 @@ pub fn parse(path: &str) -> Result<Route, ApiError> {
 
 fn resource(group: &str, version: &str, rest: &[&str]) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
-    if let Some(kind) = reviews.find(|kind| [kind.plural] == rest) {
-        return Ok(Route::Review(kind));
+    let (within, plural) = match rest {
+        ["namespaces", namespace, plural] => (Some(*namespace), *plural),
+        [plural] => (None, *plural),
+        _ => (None, ""),
+    };
+    if let Some(kind) = reviews.find(|kind| kind.plural == plural && kind.namespaced == within.is_some()) {
+        return Ok(Route::Review(kind, within.unwrap_or("").into()));
     }
     // `namespaces/NS/status` is a subresource of a namespace, `namespaces/NS/pods` a collection within it.
     let (namespace, rest) = match rest {

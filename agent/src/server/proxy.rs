@@ -128,7 +128,7 @@ fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError
 }
 
 /// `/api/v1/namespaces/NS/KIND/NAME/proxy`, and what follows its slash.
-fn split(path: &str) -> (&str, &str) {
+pub(super) fn split(path: &str) -> (&str, &str) {
     let slashes = path.match_indices('/').map(|(at, _)| at).nth(7);
     slashes.map_or((path, ""), |at| (&path[..at], &path[at + 1..]))
 }

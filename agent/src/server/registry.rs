@@ -25,11 +25,13 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::User;
+use super::audit::{AuditLog, Entry};
 use super::http::{self, Answer};
 use super::listen::{self, Handler, ListenerOptions};
 use super::passwords::{self, BadCredentials, Permission};
 use super::path::{Query, unescape};
 use super::skein_api::users;
+use crate::access::Attributes;
 use crate::identity::credential::Credential;
 use crate::members::lifecycle::Lifecycle;
 use crate::node::images::Images;
@@ -53,6 +55,7 @@ pub struct Registry {
     pub images: Arc<Images>,
     pub passwords: Arc<Passwords>,
     pub lifecycle: Lifecycle,
+    pub audit: AuditLog,
 }
 
 /// One request: its user and the current cluster state.
@@ -90,6 +93,7 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         drain(request).await;
         return refused("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
     }
+    let mut entry = Entry::begin(&registry.audit, &request);
     let view = newest(&registry.images).await;
     let user = match proved {
         Some(user) => Ok(Some(user)),
@@ -97,13 +101,18 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
     };
     let (path, is_head) = (request.uri().path().to_string(), request.method() == Method::HEAD);
     let done = match user {
-        Ok(user) => route(&RegistryRequest { images: &registry.images, user, view }, request).await,
+        Ok(user) => {
+            entry.user.clone_from(&user);
+            route(&RegistryRequest { images: &registry.images, user, view }, &mut entry, request).await
+        }
         Err(BadCredentials) => {
+            entry.user = passwords::claimed_user(&view, request.headers());
             drain(request).await;
             Err(Fault::Unauthorized)
         }
     };
     let mut answer = done.unwrap_or_else(|fault| refused(&path, &fault));
+    entry.code = Some(answer.status().as_u16());
     if is_head {
         // Over HTTP/2 a body would break the stream.
         *answer.body_mut() = http_body_util::Empty::new().boxed();
@@ -144,8 +153,10 @@ fn refused(path: &str, fault: &Fault) -> Answer {
     answer
 }
 
-async fn route(asked: &RegistryRequest<'_>, request: Request<Incoming>) -> Outcome {
+async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<Incoming>) -> Outcome {
     if let Some(rest) = request.uri().path().strip_prefix("/skein/v1/").map(String::from) {
+        let (resource, name) = rest.split_once('/').unwrap_or((&rest, ""));
+        entry.describe(&Attributes::resource("update", "skein.dev", resource).named("", name));
         return asked.skein_route(&rest, request).await;
     }
     let query = Query::parse(request.uri().query());
@@ -161,6 +172,13 @@ async fn route(asked: &RegistryRequest<'_>, request: Request<Incoming>) -> Outco
             return Err(if asked.user.is_none() { Fault::Unauthorized } else { fault });
         }
     };
+    // A push ends with its manifest, so uploads of layers are not logged.
+    if let Call::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
+    | Call::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
+    {
+        let verb = if matches!(verb, Verb::Put) { "push" } else { "delete" };
+        entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
+    }
     if let Err(fault) = allowed {
         drain(request).await;
         return Err(fault);
@@ -235,7 +253,7 @@ impl RegistryRequest<'_> {
         let parts: Vec<&str> = rest.split('/').collect();
         let done = match (request.method(), parts.as_slice()) {
             (&Method::PUT, ["repositories", name @ ..]) => {
-                users::share(&self.images.objects, user, &name.join("/"), request).await
+                users::share(&self.images.objects, Some(user), &name.join("/"), request).await
             }
             (&Method::PUT, ["users", name]) if *name == user.name || user.is_admin() => {
                 users::passwd(&self.images.objects, name, request).await

@@ -45,7 +45,8 @@ pub async fn answer(
         }
         (None, Method::POST) => create(objects, &resource, &query, request).await,
         (None, Method::DELETE) => delete_collection(objects, &resource, &query, request).await,
-        (Some(_), Method::GET) if query.is_true("watch") => {
+        // The permission for a subresource does not extend to watching or deleting its object.
+        (Some(_), Method::GET) if query.is_true("watch") && resource.subresource.is_none() => {
             let mut selection = selection(objects, &resource, &query).await?;
             let name = resource.name.clone().unwrap_or_default();
             selection.fields = field_selector(&resource, &format!("metadata.name={name}"))?;
@@ -62,7 +63,9 @@ pub async fn answer(
         }
         (Some(name), Method::PUT) => update(objects, &resource, name, &query, request).await,
         (Some(name), Method::PATCH) => patch(objects, &resource, name, &query, request).await,
-        (Some(name), Method::DELETE) => delete(objects, &resource, name, &query, request).await,
+        (Some(name), Method::DELETE) if resource.subresource.is_none() => {
+            delete(objects, &resource, name, &query, request).await
+        }
         _ => http::refuse(request, ApiError::MethodNotAllowed).await,
     }
 }

@@ -1,6 +1,4 @@
-//! Self-subject reviews, with which a client asks who it is and what it may do. Nothing is stored.
-//!
-//! Only administrators reach this handler, and they may do everything that the API serves.
+//! Reviews, with which a client asks who it is and what it or another user may do. Nothing is stored.
 
 use api::document::Document;
 use api::errors::{ApiError, Cause};
@@ -10,17 +8,28 @@ use hyper::body::Incoming;
 use hyper::{Method, Request};
 use serde_json::{Value, json};
 
-use super::User;
 use super::http::{self, Reply};
+use crate::access::policy::Policy;
+use crate::access::rules::Rule;
+use crate::access::{Attributes, Caller, User, default_roles};
 use crate::objects::{self, FieldValidation};
+
+const fn authorization(kind: &'static str) -> GroupKind<'static> {
+    GroupKind { group: "authorization.k8s.io", kind }
+}
 
 const SELF_REVIEW: GroupKind<'static> =
     GroupKind { group: "authentication.k8s.io", kind: "SelfSubjectReview" };
-const RULES_REVIEW: GroupKind<'static> =
-    GroupKind { group: "authorization.k8s.io", kind: "SelfSubjectRulesReview" };
+const RULES_REVIEW: GroupKind<'static> = authorization("SelfSubjectRulesReview");
+const SELF_ACCESS_REVIEW: GroupKind<'static> = authorization("SelfSubjectAccessReview");
 
-/// Answers a review with its status.
-pub async fn answer(kind: &'static Kind, user: &User, request: Request<Incoming>) -> Reply {
+/// Answers a review with its status. `namespace` is that of the path.
+pub async fn answer(
+    kind: &'static Kind,
+    namespace: &str,
+    caller: &Caller,
+    request: Request<Incoming>,
+) -> Reply {
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
@@ -28,42 +37,100 @@ pub async fn answer(kind: &'static Kind, user: &User, request: Request<Incoming>
     let body = Document::from_body(&media, &http::body(request).await?)?;
     // A status that is sent along is overwritten.
     let (mut review, _) = objects::decoded(kind, body, FieldValidation::Ignore)?;
-    let status = status(kind, user, &review)?;
+    let decide = || status(kind, namespace, &caller.authorizer.policy(), &caller.user, &review);
+    let mut status = decide()?;
+    if status["allowed"] == false || kind.id() == RULES_REVIEW {
+        caller.authorizer.catch_up().await;
+        status = decide()?;
+    }
     review.set(&["status"], status);
     Ok(http::json(201, &review.0))
 }
 
-fn status(kind: &Kind, user: &User, review: &Object) -> Result<Value, ApiError> {
-    let all = ["*"];
+fn status(
+    kind: &Kind,
+    namespace: &str,
+    policy: &Policy,
+    user: &User,
+    review: &Object,
+) -> Result<Value, ApiError> {
+    let spec = &review.0["spec"];
+    let invalid = |field: &str, why: &str| ApiError::Invalid {
+        kind: kind.kind.into(),
+        group: kind.group.into(),
+        name: String::new(),
+        causes: vec![Cause::invalid(field, spec, why)],
+    };
     match kind.id() {
-        SELF_REVIEW => Ok(json!({"userInfo": {"username": user.name, "groups": user.groups}})),
-        RULES_REVIEW => Ok(json!({
-            "resourceRules": [{"verbs": all, "apiGroups": all, "resources": all}],
-            "nonResourceRules": [{"verbs": all, "nonResourceURLs": all}],
-            "incomplete": false,
-        })),
-        _ => access(kind, review),
+        SELF_REVIEW => return Ok(json!({"userInfo": user.info()})),
+        RULES_REVIEW => return Ok(rules(policy, user, review.text("/spec/namespace"))),
+        _ => {}
+    }
+    let why = "exactly one of resourceAttributes and nonResourceAttributes is required";
+    let wanted = attributes(spec).ok_or_else(|| invalid("spec.resourceAttributes", why))?;
+    if kind.namespaced && (wanted.namespace != namespace || wanted.path.is_some()) {
+        return Err(invalid("spec.resourceAttributes.namespace", "must be the namespace of the review"));
+    }
+    if kind.id() == SELF_ACCESS_REVIEW {
+        return Ok(match user.is_admin() && !exists(&wanted) {
+            true => json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"}),
+            false => access(policy, user, &wanted),
+        });
+    }
+    let groups = review.list("/spec/groups").iter().filter_map(Value::as_str).map(String::from).collect();
+    let other = User { name: review.text("/spec/user").into(), groups, ..User::default() };
+    if other == User::default() {
+        return Err(invalid("spec.user", "a user or a group is required"));
+    }
+    Ok(access(policy, &other, &wanted))
+}
+
+fn attributes(spec: &Value) -> Option<Attributes<'_>> {
+    let (resource, url) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let word = |name: &str| resource[name].as_str().or(url[name].as_str()).unwrap_or("");
+    match (resource.is_null(), url.is_null()) {
+        (true, false) => Some(Attributes::url(word("verb"), word("path"))),
+        (false, true) => {
+            let wanted = Attributes::resource(word("verb"), word("group"), word("resource"));
+            let subresource =
+                Some(word("subresource")).filter(|name| !name.is_empty()).unwrap_or(wanted.subresource);
+            Some(Attributes { subresource, ..wanted.named(word("namespace"), word("name")) })
+        }
+        _ => None,
     }
 }
 
-fn access(kind: &Kind, review: &Object) -> Result<Value, ApiError> {
-    let (resource, path) =
-        (&review.0["spec"]["resourceAttributes"], &review.0["spec"]["nonResourceAttributes"]);
-    if resource.is_null() == path.is_null() {
-        let why = "exactly one of resourceAttributes and nonResourceAttributes is required";
-        return Err(ApiError::Invalid {
-            kind: kind.kind.into(),
-            group: kind.group.into(),
-            name: String::new(),
-            causes: vec![Cause::invalid("spec", &review.0["spec"], why)],
-        });
+/// Whether the permission means anything here. Administrators' scripts ask for that reason.
+fn exists(wanted: &Attributes<'_>) -> bool {
+    let Attributes { verb, group, resource, subresource, path, .. } = *wanted;
+    path.is_some()
+        || group == "skein.dev"
+        || (resource, subresource) == ("nodes", "stats")
+        || matches!(verb, "bind" | "escalate" | "impersonate")
+        || discovery::is_served(group, resource, subresource, verb)
+}
+
+fn access(policy: &Policy, user: &User, wanted: &Attributes<'_>) -> Value {
+    if user.is_admin() {
+        return json!({"allowed": true, "reason": "administrators have full access"});
     }
-    let word = |name: &str| resource[name].as_str().unwrap_or("");
-    let served = discovery::is_served(word("group"), word("resource"), word("subresource"), word("verb"));
-    match served || resource.is_null() {
-        true => Ok(json!({"allowed": true, "reason": "administrators have full access"})),
-        false => Ok(json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"})),
-    }
+    let Some(binding) = policy.grant(user, wanted) else { return json!({"allowed": false}) };
+    let name = match binding.namespace.as_str() {
+        "" => format!("ClusterRoleBinding {:?}", binding.name),
+        namespace => format!("RoleBinding \"{namespace}/{}\"", binding.name),
+    };
+    json!({"allowed": true, "reason": format!("allowed by {name} of {} {:?}", binding.role_kind.kind, binding.role_name)})
+}
+
+fn rules(policy: &Policy, user: &User, namespace: &str) -> Value {
+    let of_role = |namespace| policy.rules_of(user, namespace).concat();
+    let (in_namespace, cluster_wide) = match user.is_admin() {
+        true => (default_roles::everything(), default_roles::everything()),
+        false => (of_role(namespace), of_role("")),
+    };
+    let resources: Vec<&Rule> = in_namespace.iter().filter(|rule| !rule.resources.is_empty()).collect();
+    let urls: Vec<&Rule> = cluster_wide.iter().filter(|rule| !rule.urls.is_empty()).collect();
+    json!({"resourceRules": resources, "nonResourceRules": urls, "incomplete": false})
 }
 
 #[cfg(test)]
@@ -72,9 +139,10 @@ mod tests {
 
     use super::*;
 
-    fn review(kind: &str, spec: Value) -> Result<Value, ApiError> {
+    fn review(kind: &str, spec: Value) -> Result<Value, u16> {
         let kind = REVIEWS.iter().find(|row| row.kind == kind).unwrap();
-        status(kind, &User::root(), &Object(json!({"spec": spec})))
+        let status = status(kind, "a", &Policy::default(), &User::root(), &Object(json!({"spec": spec})));
+        status.map_err(|error| error.code_and_reason().0)
     }
 
     #[test]
@@ -84,15 +152,18 @@ mod tests {
         let on =
             |verb: &str, resource: &str| json!({"resourceAttributes": {"verb": verb, "resource": resource}});
         assert_eq!(may(on("create", "pods")), Ok(true));
+        assert_eq!(may(on("impersonate", "users")), Ok(true));
         assert_eq!(may(on("create", "podtemplates")), Ok(false));
         assert_eq!(may(json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}})), Ok(true));
-        assert_eq!(may(Value::Null).unwrap_err().code_and_reason().0, 422);
+        assert_eq!(may(Value::Null), Err(422));
     }
 
     #[test]
-    fn a_review_reports_the_user_or_its_rules() {
-        assert_eq!(review("SelfSubjectRulesReview", Value::Null).unwrap()["incomplete"], false);
-        let status = review("SelfSubjectReview", Value::Null).unwrap();
-        assert_eq!(status["userInfo"], json!({"username": "root", "groups": ["system:masters"]}));
+    fn a_local_review_is_about_its_subject_in_its_namespace() {
+        let may = |namespace: &str, user: &str| {
+            let spec = json!({"user": user, "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": namespace}});
+            review("LocalSubjectAccessReview", spec).map(|status| status["allowed"] == true)
+        };
+        assert_eq!([may("a", "ann"), may("b", "ann"), may("a", "")], [Ok(false), Err(422), Err(422)]);
     }
 }

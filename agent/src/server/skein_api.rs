@@ -68,7 +68,7 @@ pub async fn answer(server: &ApiServer, user: &User, rest: &str, request: Reques
         (Method::POST, ["users"]) => users::add(&server.objects, request).await,
         (Method::PUT, ["users", name]) => users::passwd(&server.objects, name, request).await,
         (Method::PUT, ["repositories", name @ ..]) => {
-            users::share(&server.objects, user, &name.join("/"), request).await
+            users::share(&server.objects, None, &name.join("/"), request).await
         }
         (Method::GET, ["containers", namespace, name, "usage"]) => {
             containers::usage(&server.access, namespace, name, query.get("container")).await

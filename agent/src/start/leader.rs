@@ -26,6 +26,7 @@ pub async fn run(keyring: KeyAccess, pings: Arc<Pings>, images: Arc<Images>) {
                 () = images::copies::repair::keep(&images) => {}
                 () = consistency::run(cluster) => {}
                 () = versions::run(&cluster.store, epoch) => {}
+                () = crate::access::keeper::run(cluster) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
             }

@@ -8,6 +8,7 @@ use raft_store::{Config as ReplicaConfig, Input};
 use runtime::Runtime;
 use tokio::sync::mpsc;
 
+use crate::access::Authorizer;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -33,6 +34,7 @@ use crate::node::worker::addresses::Addresses;
 use crate::node::{StatusSources, dns, shutdown, worker};
 use crate::objects::Objects;
 use crate::recovery::{Recovery, backup, rebuild};
+use crate::server::audit::AuditLog;
 use crate::server::listen::{self, Handler, ListenerOptions};
 use crate::server::peer_requests::PeerServer;
 use crate::server::pod_streams::PodAccess;
@@ -92,7 +94,7 @@ pub(super) async fn start(
         pods: attached(&runtime, &addresses, config).await,
     };
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
-    let objects = Objects { store: store.clone(), keys: keyring.clone() };
+    let objects = Objects { store: store.clone(), keys: keyring.clone(), caller: None };
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),
@@ -172,6 +174,8 @@ fn api_server(host: &PodHost, keyring: &KeyAccess) -> ApiServer {
         builder: Arc::new(builder),
         fabric: fabric.clone(),
         passwords: Arc::default(),
+        authorizer: Authorizer::new(cluster.store.clone()),
+        audit: AuditLog::open(&cluster.config.data.join("audit")),
         lifecycle: lifecycle.clone(),
     }
 }
@@ -182,15 +186,19 @@ fn serve_clients(
     credential: &Credential,
     listener: tokio::net::TcpListener,
 ) -> Result<(), RunError> {
-    let ApiServer { cluster, images, passwords, lifecycle, .. } = &**server;
-    let server = server.clone();
+    let ApiServer { cluster, images, passwords, lifecycle, audit, .. } = &**server;
+    let (server, streams) = (server.clone(), server.clone());
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::answer(server.clone(), user, request)));
-    let options = ListenerOptions::of_api(handler, cluster.store.clone());
+    let options = ListenerOptions::of_api(handler, streams);
     listen::https(listener, &cluster.identity.ca_certificate, credential, options)?;
     if cluster.config.is_registry {
-        let registry =
-            Registry { images: images.clone(), passwords: passwords.clone(), lifecycle: lifecycle.clone() };
+        let registry = Registry {
+            images: images.clone(),
+            passwords: passwords.clone(),
+            lifecycle: lifecycle.clone(),
+            audit: audit.clone(),
+        };
         spawn(server::registry::run(Arc::new(registry), credential.clone()));
     }
     Ok(())

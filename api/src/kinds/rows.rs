@@ -1,10 +1,12 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod reviews;
 mod skein;
 
 use super::Kind;
 use crate::names::NameForm;
 use crate::{tables, validate};
+pub use reviews::REVIEWS;
 
 const BASE: Kind = Kind {
     group: "",
@@ -27,36 +29,6 @@ const BASE: Kind = Kind {
     validate: validate::nothing,
     validate_update: validate::nothing_changed,
 };
-
-const REVIEW: Kind = Kind { namespaced: false, verbs: &["create"], ..BASE };
-
-/// Self-subject reviews, which are answered on creation and not stored.
-pub static REVIEWS: [Kind; 3] = [
-    Kind {
-        group: "authentication.k8s.io",
-        kind: "SelfSubjectReview",
-        plural: "selfsubjectreviews",
-        singular: "selfsubjectreview",
-        type_name: "authentication.v1.SelfSubjectReview",
-        ..REVIEW
-    },
-    Kind {
-        group: "authorization.k8s.io",
-        kind: "SelfSubjectAccessReview",
-        plural: "selfsubjectaccessreviews",
-        singular: "selfsubjectaccessreview",
-        type_name: "authorization.v1.SelfSubjectAccessReview",
-        ..REVIEW
-    },
-    Kind {
-        group: "authorization.k8s.io",
-        kind: "SelfSubjectRulesReview",
-        plural: "selfsubjectrulesreviews",
-        singular: "selfsubjectrulesreview",
-        type_name: "authorization.v1.SelfSubjectRulesReview",
-        ..REVIEW
-    },
-];
 
 /// Older API versions, for clients that still use them. Objects are stored, listed and watched in the newer
 /// version.
@@ -493,7 +465,8 @@ pub static KINDS: [Kind; 41] = [
         namespaced: false,
         name_form: NameForm::PathSegment,
         type_name: "rbac.v1.ClusterRoleBinding",
-        idle: true,
+        validate: validate::rbac::check_binding,
+        validate_update: validate::rbac::check_binding_update,
         columns: tables::ROLE_BINDING,
         cells: tables::rest::role_binding,
         ..BASE
@@ -506,7 +479,7 @@ pub static KINDS: [Kind; 41] = [
         namespaced: false,
         name_form: NameForm::PathSegment,
         type_name: "rbac.v1.ClusterRole",
-        idle: true,
+        validate: validate::rbac::check_role,
         columns: tables::ROLE,
         cells: tables::rest::role,
         ..BASE
@@ -518,7 +491,8 @@ pub static KINDS: [Kind; 41] = [
         singular: "rolebinding",
         name_form: NameForm::PathSegment,
         type_name: "rbac.v1.RoleBinding",
-        idle: true,
+        validate: validate::rbac::check_binding,
+        validate_update: validate::rbac::check_binding_update,
         columns: tables::ROLE_BINDING,
         cells: tables::rest::role_binding,
         ..BASE
@@ -530,7 +504,7 @@ pub static KINDS: [Kind; 41] = [
         singular: "role",
         name_form: NameForm::PathSegment,
         type_name: "rbac.v1.Role",
-        idle: true,
+        validate: validate::rbac::check_role,
         columns: tables::ROLE,
         cells: tables::rest::role,
         ..BASE

@@ -34,6 +34,39 @@ pub struct ClusterStatus<Images> {
     pub epoch: u64,
     /// The records of past recoveries as they are stored, oldest first.
     pub recoveries: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access_control: Option<AccessStatus>,
+}
+
+/// The objects that had no effect before cluster version 5. A long list ends with a count.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct AccessStatus {
+    /// When they took effect. `None` until every node is upgraded.
+    pub since: Option<jiff::Timestamp>,
+    pub bindings: Vec<String>,
+    /// Those with Pod Security labels.
+    pub namespaces: Vec<String>,
+    /// Users' cluster roles with the name of a default role.
+    pub kept_roles: Vec<String>,
+}
+
+impl AccessStatus {
+    /// One sentence for each list that is not empty.
+    pub fn notes(&self) -> Vec<String> {
+        let when = match self.since {
+            Some(since) => format!("took effect with the upgrade at {since}"),
+            None => "take effect when every node is upgraded".into(),
+        };
+        let notes = [
+            (format!("these role bindings {when}"), &self.bindings),
+            (format!("the Pod Security labels of these namespaces {when}"), &self.namespaces),
+            ("these cluster roles replace default roles until you delete them".into(), &self.kept_roles),
+        ];
+        let notes = notes.into_iter().filter(|(_, names)| !names.is_empty());
+        let escaped = |names: &[String]| names.join(", ").escape_debug().to_string();
+        notes.map(|(what, names)| format!("{what}: {}", escaped(names))).collect()
+    }
 }
 
 /// One node in [`ClusterStatus`]. State and role are strings, so that a newer agent's values can be printed.

@@ -311,6 +311,9 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     if let Some(note) = &status.keyring.note {
         println!("Note:      {note}");
     }
+    for note in status.access_control.iter().flat_map(|access| access.notes()) {
+        println!("Note:      {note}");
+    }
     for (note, _) in status.images.notes() {
         println!("Note:      {note}");
     }

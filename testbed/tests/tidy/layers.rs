@@ -8,6 +8,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("transport and identity", &["identity", "mesh"]),
     ("store", &["store", "cluster", "events"]),
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
+    ("access", &["access"]),
     ("objects", &["objects", "controllers"]),
     ("node", &["node", "doctor"]),
     ("server", &["server"]),

@@ -14,8 +14,8 @@ use netfabric::arp;
 use tokio::sync::watch;
 
 use crate::clock::{blocking, spawn};
-use crate::node::object_cache::ObjectCache;
 use crate::store::Store;
+use crate::store::object_cache::ObjectCache;
 use crate::timing::HOLDER_ROUND;
 
 pub type Addresses = BTreeSet<Ipv4Addr>;

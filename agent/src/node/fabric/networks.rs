@@ -12,7 +12,7 @@ use netfabric::NetworkId;
 use raft_store::View;
 
 use crate::identity::stored_network;
-use crate::node::object_cache::{Key, ObjectCache};
+use crate::store::object_cache::{Key, ObjectCache};
 use crate::store::shared_object;
 
 /// All networks, updated from view to view.

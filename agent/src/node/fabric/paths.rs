@@ -22,7 +22,7 @@ use crate::clock::spawn;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
 use crate::members::probe::{Pings, kernel_responds};
-use crate::node::object_cache::ObjectCache;
+use crate::store::object_cache::ObjectCache;
 use crate::timing;
 use echo::Echo;
 use tracker::{Broken, Cause, Probe, Tracker};

@@ -15,7 +15,7 @@ use raft_store::View;
 use serde_json::{Value, json};
 
 use crate::node::has_ended;
-use crate::node::object_cache::ObjectCache;
+use crate::store::object_cache::ObjectCache;
 
 const ANY_ADDRESS: Range = Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST;
 

@@ -11,7 +11,7 @@ use netfabric::{Balancer, Endpoint, Protocol, Service, ServicePort, Traffic};
 use raft_store::View;
 
 use super::networks::{self, NetworkChoice, Networks};
-use crate::node::object_cache::{Key, ObjectCache};
+use crate::store::object_cache::{Key, ObjectCache};
 
 /// The default timeout of session affinity, as in Kubernetes.
 const AFFINITY_SECONDS: u32 = 10_800;

@@ -14,7 +14,7 @@ use crate::clock::blocking;
 use crate::cluster::Cluster;
 use crate::members::probe::kernel_responds;
 use crate::node::ingress::ports::{IngressState, Listening};
-use crate::node::object_cache::ObjectCache;
+use crate::store::object_cache::ObjectCache;
 use crate::timing::HOLDER_ROUND;
 
 /// Rounds of silence that each node waits longer than the one before it, so that only one takes over.

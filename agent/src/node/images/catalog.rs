@@ -10,8 +10,8 @@ use images::ImageStore;
 use images::distribution::{Entry, Shelf, Uploads};
 use raft_store::{Revision, View};
 
-use crate::node::object_cache::{Key, ObjectCache};
 use crate::store::decode_object;
+use crate::store::object_cache::{Key, ObjectCache};
 
 pub struct Catalog {
     pub uploads: Arc<Uploads>,

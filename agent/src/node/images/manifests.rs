@@ -20,8 +20,8 @@ use super::copies::repair::{is_placed, place};
 use super::{Images, images, object_names, platforms};
 use crate::clock;
 use crate::mesh::wire::{Request, Response};
-use crate::node::object_cache::Key;
 use crate::objects::Freshness;
+use crate::store::object_cache::Key;
 use crate::store::{TransactError, TransactionBuilder};
 
 /// The maximum number of manifests in one index.

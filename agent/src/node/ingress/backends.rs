@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::identity::roster;
 use crate::node::fabric::networks::Networks;
 use crate::node::fabric::services::{Slice, slice};
-use crate::node::object_cache::{Key, ObjectCache};
+use crate::store::object_cache::{Key, ObjectCache};
 
 pub struct Backends {
     /// The ports and the external name of each.

@@ -182,6 +182,21 @@ async fn an_idle_unauthenticated_connection_is_closed() {
     }
 }
 
+#[tokio::test]
+async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_frees_its_slot() {
+    let accepts: Handler = Arc::new(|_, request| {
+        request.extensions().get::<Connection>().unwrap().mark_authenticated();
+        Box::pin(async { http::plain(200, "") })
+    });
+    let (mut client, stream) = tokio::io::duplex(1 << 16);
+    client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+    let (slot, short) = (Arc::new(()), Duration::from_millis(20));
+    let session = Session { slot: Some(Box::new(slot.clone())), ..Session::default() };
+    let mut serving = std::pin::pin!(serve_proved(stream, None, accepts, short, session));
+    assert!(tokio::time::timeout(10 * short, &mut serving).await.is_err());
+    assert_eq!(Arc::strong_count(&slot), 1);
+}
+
 /// The response to root when it announces a body of this size and sends `sent` bytes before reading.
 async fn posted(announced: usize, sent: usize) -> String {
     let (mut here, there) = tokio::io::duplex(1 << 16);

@@ -97,10 +97,15 @@ pub async fn passwd(objects: &Objects, name: &str, request: Request<Incoming>) -
     Ok(http::json(200, &json!({"name": name})))
 }
 
-/// Shares a repository.
-pub async fn share(objects: &Objects, user: &User, repository: &str, request: Request<Incoming>) -> Reply {
+/// Shares a repository. `owner` is set for a registry user, who may share only their own.
+pub async fn share(
+    objects: &Objects,
+    owner: Option<&User>,
+    repository: &str,
+    request: Request<Incoming>,
+) -> Reply {
     let sharing: Sharing = read(request).await?;
-    if !owns(user, repository) {
+    if let Some(user) = owner.filter(|user| !owns(user, repository)) {
         let why = format!("cannot share {repository}: {} owns only the repositories under {0}/", user.name);
         return Err(ApiError::Forbidden(why));
     }

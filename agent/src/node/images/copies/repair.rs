@@ -22,7 +22,7 @@ use crate::events::Report;
 use crate::identity::roster;
 use crate::mesh::wire::{Request, Response};
 use crate::node::images::{Images, images};
-use crate::node::object_cache::ObjectCache;
+use crate::store::object_cache::ObjectCache;
 use crate::store::{PrefixChanges, TransactionBuilder};
 
 /// Annotation of an image with too few copies. An event is written when it changes, so that a new leader does not repeat it.

@@ -8,7 +8,7 @@ use api::kinds::Kind;
 use api::{Object, keys};
 use raft_store::{Revision, View};
 
-use crate::store::shared_object;
+use super::shared_object;
 
 /// A key in the store.
 pub type Key = Vec<u8>;

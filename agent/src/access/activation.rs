@@ -1,0 +1,115 @@
+//! Reports the role bindings and Pod Security labels that an upgrade puts into effect. Before cluster version 5
+//! they were only stored.
+
+use api::kinds::Kind;
+use api::skein_v1::AccessStatus;
+use api::typed::{ClusterRole, ClusterRoleBinding, Namespace, RoleBinding};
+use api::{Object, keys};
+use jiff::Timestamp;
+use raft_store::{View, version};
+
+use super::default_roles::{self, is_default};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::store::{TransactionBuilder, decode_object};
+
+/// The store key of the [`AccessStatus`] at the time of the upgrade, in JSON.
+const KEY: &str = "access/activated";
+/// How long `cluster status` shows it.
+const SHOWN_S: i64 = 7 * 86_400;
+/// The number of names in each list.
+const NAMED: usize = 20;
+
+fn all(view: &View, kind: &Kind) -> Vec<Object> {
+    view.prefix(keys::prefix(kind, None).as_bytes(), None)
+        .filter_map(|entry| decode_object(entry).ok())
+        .collect()
+}
+
+fn survey(view: &View) -> AccessStatus {
+    let bindings = [all(view, ClusterRoleBinding::KIND), all(view, RoleBinding::KIND)].concat();
+    let bindings = bindings.iter().filter(|binding| !is_default(binding));
+    let is_labelled = |namespace: &&Object| {
+        namespace
+            .labels()
+            .into_iter()
+            .flatten()
+            .any(|(key, _)| key.starts_with("pod-security.kubernetes.io/"))
+    };
+    let (namespaces, roles, defaults) =
+        (all(view, Namespace::KIND), all(view, ClusterRole::KIND), default_roles::all());
+    let shadows =
+        |role: &&Object| !is_default(role) && defaults.iter().any(|(_, other)| other.name() == role.name());
+    AccessStatus {
+        since: None,
+        bindings: names(bindings),
+        namespaces: names(namespaces.iter().filter(is_labelled)),
+        kept_roles: names(roles.iter().filter(shadows)),
+    }
+}
+
+fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
+    let name =
+        |object: &Object| format!("{}/{}", object.namespace(), object.name()).trim_start_matches('/').into();
+    let mut names: Vec<String> = objects.map(name).collect();
+    if names.len() > NAMED {
+        let more = format!("and {} more", names.len() - NAMED);
+        names.splice(NAMED.., [more]);
+    }
+    names
+}
+
+/// What will take effect when the upgrade completes, or did so recently.
+pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
+    let status = match view.get(KEY.as_bytes()) {
+        Some(entry) => serde_json::from_slice(entry.value()).ok()?,
+        None if view.version() < version::ACCESS_CONTROL => survey(view),
+        None => return None,
+    };
+    let is_recent = status.since.is_none_or(|since| now.as_second() - since.as_second() < SHOWN_S);
+    (is_recent && !status.notes().is_empty()).then_some(status)
+}
+
+/// On the leader: records the upgrade once, with an event for each note. Returns whether it is recorded.
+pub async fn record(cluster: &Cluster, view: &View) -> bool {
+    if view.get(KEY.as_bytes()).is_some() {
+        return true;
+    }
+    let status =
+        AccessStatus { since: Timestamp::from_second(clock::wall().as_second()).ok(), ..survey(view) };
+    let plan = TransactionBuilder::new().expect_absent(KEY).put(KEY, serde_json::json!(status).to_string());
+    if cluster.store.transact(plan.build(), None).await.is_err() {
+        return false;
+    }
+    let system = all(view, Namespace::KIND).into_iter().find(|namespace| namespace.name() == "kube-system");
+    for (system, note) in
+        system.iter().flat_map(|system| status.notes().into_iter().map(move |note| (system, note)))
+    {
+        Report::warning(Namespace::KIND, system, "AccessControlEnabled", &note).send_later(cluster);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::policy::tests::{binding, object, role, view};
+    use super::*;
+
+    #[test]
+    fn the_survey_names_what_users_have_stored() {
+        let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": "baseline"}}});
+        let mut objects: Vec<Object> = default_roles::all().into_iter().map(|(_, object)| object).collect();
+        objects.retain(|object| object.name() != "view");
+        objects.extend([
+            object(Namespace::KIND, "", "a", labels),
+            object(Namespace::KIND, "", "b", json!({})),
+            role("", "view", &["get"], "", "pods"),
+            binding("a", ("ClusterRole", "view"), ("User", "ann")),
+        ]);
+        let found = survey(&view(&objects));
+        assert_eq!([found.bindings, found.namespaces, found.kept_roles], [["a/view-ann"], ["a"], ["view"]]);
+    }
+}

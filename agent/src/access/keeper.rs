@@ -1,0 +1,199 @@
+//! On the leader: keeps the default roles complete, and fills aggregated cluster roles.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::kinds::Kind;
+use api::selector::LabelSelector;
+use api::typed::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
+use api::{Object, duration, keys};
+use raft_store::{View, version};
+use serde_json::json;
+use tracing::warn;
+
+use super::default_roles::{self, AUTOUPDATE, is_default};
+use super::rules::Rule;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::store::{TransactError, TransactionBuilder, decode_object};
+use crate::timing;
+
+/// Runs until the store stops.
+pub async fn run(cluster: &Cluster) {
+    let store = &cluster.store;
+    let mut changes =
+        store.subscribe().kinds(&[ClusterRole::KIND, ClusterRoleBinding::KIND, Role::KIND]).membership();
+    loop {
+        let view = changes.view();
+        let mut is_done = true;
+        if view.version() >= version::ACCESS_CONTROL {
+            is_done = super::activation::record(cluster, &view).await;
+            // One transaction for each, so that a role that is too large does not hold up the others.
+            let writes = plan(&view).into_iter().map(|(key, object)| write(cluster, &view, key, object));
+            is_done &= futures_util::future::join_all(writes).await.into_iter().all(|written| written);
+        }
+        if !is_done {
+            let _ = tokio::time::timeout(timing::REQUEST_DEADLINE, changes.changed()).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) -> bool {
+    if object.uid().is_empty() {
+        object.edit_meta().uid().set(&clock::uuid());
+        object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::wall()));
+    }
+    let plan =
+        TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).put(&key, object.to_vec());
+    let written = cluster.store.transact(plan.build(), None).await;
+    if let Err(TransactError::Refused(why)) = &written {
+        warn!(key, why, "cannot update a default or aggregated role");
+    }
+    written.is_ok()
+}
+
+/// The objects to write, by key.
+fn plan(view: &View) -> BTreeMap<String, Object> {
+    let stored = |key: &str| Some(decode_object(view.get(key.as_bytes())?).ok()?.without_resource_version());
+    let key_of = |kind: &Kind, object: &Object| keys::object(kind, object.namespace(), object.name());
+    let roles = keys::prefix(ClusterRole::KIND, None);
+    let all = view.prefix(roles.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+    let mut wanted: BTreeMap<String, Object> =
+        all.map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version())).collect();
+    for (kind, default) in default_roles::all() {
+        let role = keys::object(ClusterRole::KIND, "", RoleBinding::of(&default).role_ref().name());
+        // A user's role of the same name must not be bound to everyone.
+        if kind.id() == ClusterRoleBinding::ID && !wanted.get(&role).is_some_and(is_default) {
+            continue;
+        }
+        let key = key_of(kind, &default);
+        let object = stored(&key).map_or_else(|| default.clone(), |stored| completed(stored, &default));
+        wanted.insert(key, object);
+    }
+    let cluster_roles: Vec<_> = wanted.iter().filter(|(key, _)| key.starts_with(&roles)).collect();
+    for (key, rules) in aggregate(&cluster_roles) {
+        if let Some(role) = wanted.get_mut(&key).filter(|role| Rule::all_of(role) != rules) {
+            role.set(&["rules"], json!(rules));
+        }
+    }
+    wanted.retain(|key, object| stored(key).as_ref() != Some(object));
+    wanted
+}
+
+/// Adds what a default object lacks, and keeps what an administrator has added.
+fn completed(mut stored: Object, default: &Object) -> Object {
+    if !is_default(&stored) || stored.annotation(AUTOUPDATE) == Some("false") {
+        return stored;
+    }
+    for path in [&["rules"][..], &["subjects"], &["aggregationRule", "clusterRoleSelectors"]] {
+        let pointer = format!("/{}", path.join("/"));
+        let has = stored.list(&pointer).to_vec();
+        let lacks: Vec<_> =
+            default.list(&pointer).iter().filter(|item| !has.contains(item)).cloned().collect();
+        if !lacks.is_empty() {
+            stored.set(path, json!([has, lacks].concat()));
+        }
+    }
+    for (label, value) in default.labels().into_iter().flatten() {
+        stored.set(&["metadata", "labels", label], value.clone());
+    }
+    stored
+}
+
+/// The rules of each aggregated role: those of the plain roles that it selects, directly or through other aggregated
+/// roles. Their own rules are ignored, so that a cycle cannot keep a revoked rule alive.
+fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
+    let selected = |role: &Object| -> Option<Vec<usize>> {
+        let rule = Some(ClusterRole::of(role).aggregation_rule()).filter(|rule| rule.exists())?;
+        let selectors =
+            rule.cluster_role_selectors().filter_map(|found| LabelSelector::from_object(found.json()).ok());
+        let selectors: Vec<LabelSelector> = selectors.collect();
+        let matches = |at: &usize| selectors.iter().any(|selector| selector.matches(roles[*at].1.labels()));
+        Some((0..roles.len()).filter(matches).collect())
+    };
+    let parts: Vec<Option<Vec<usize>>> = roles.iter().map(|(_, role)| selected(role)).collect();
+    let aggregated = (0..roles.len()).filter(|at| parts[*at].is_some()).map(|start| {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![start]);
+        while let Some(at) = next.pop() {
+            next.extend(parts[at].iter().flatten().filter(|part| reached.insert(**part)));
+        }
+        let plain = reached.into_iter().filter(|at| parts[*at].is_none());
+        let mut seen = BTreeSet::new();
+        let rules = plain.flat_map(|at| Rule::all_of(roles[at].1)).filter(|rule| seen.insert(rule.clone()));
+        (roles[start].0.clone(), rules.collect())
+    });
+    aggregated.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::policy::tests::{binding, policy, role, view};
+    use super::super::{Attributes, User};
+    use super::*;
+
+    /// All objects after one pass. A second pass must change nothing.
+    fn settled(mut objects: Vec<Object>) -> Vec<Object> {
+        for new in plan(&view(&objects)).into_values() {
+            objects.retain(|old| (old.kind(), old.name()) != (new.kind(), new.name()));
+            objects.push(new);
+        }
+        assert_eq!(plan(&view(&objects)), BTreeMap::new());
+        objects
+    }
+
+    fn allows(objects: &[Object], role: &str, verb: &str, group: &str, resource: &str) -> bool {
+        let objects = [objects, &[binding("a", ("ClusterRole", role), ("User", "ann"))]].concat();
+        policy(&objects)
+            .allows(&User::remote("ann", false), &Attributes::resource(verb, group, resource).named("a", ""))
+    }
+
+    #[test]
+    fn view_is_part_of_edit_which_is_part_of_admin() {
+        let mut extension = role("", "widgets", &["get"], "a.example", "widgets");
+        extension.set_label("rbac.authorization.k8s.io/aggregate-to-edit", "true");
+        let objects = settled(vec![extension]);
+        for (verb, group, resource, expected) in [
+            ("list", "", "pods", [true, true, true]),
+            ("get", "", "secrets", [false, true, true]),
+            ("get", "a.example", "widgets", [false, true, true]),
+            ("create", Role::ID.group, "rolebindings", [false, false, true]),
+            ("update", "", "namespaces", [false; 3]),
+            ("create", "", "endpoints", [false; 3]),
+        ] {
+            let found = ["view", "edit", "admin"].map(|role| allows(&objects, role, verb, group, resource));
+            assert_eq!(found, expected, "{verb} {resource}");
+        }
+        for (kind, object) in default_roles::all() {
+            assert_eq!(api::validate::create(kind, &object), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_cycle_of_aggregated_roles_loses_a_revoked_rule() {
+        let cyclic = ["a", "b"].map(|name| {
+            let mut role = role("", name, &["get"], "", "secrets");
+            role.set_label("ring", "1");
+            role.0["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"ring": "1"}}]});
+            role
+        });
+        assert!(!allows(&settled(cyclic.into()), "a", "get", "", "secrets"));
+    }
+
+    #[test]
+    fn defaults_are_restored_unless_opted_out_and_a_users_role_is_left_alone() {
+        let own = role("", "system:discovery", &["get"], "", "secrets");
+        let emptied = ["cluster-admin", "system:aggregate-to-view"].map(|name| {
+            let mut role = role("", name, &[], "", "none");
+            role.set_label(default_roles::LABEL.0, default_roles::LABEL.1);
+            role.set_annotation(AUTOUPDATE, if name == "cluster-admin" { "true" } else { "false" });
+            role
+        });
+        let objects = settled([&emptied[..], std::slice::from_ref(&own)].concat());
+        assert!(
+            allows(&objects, "cluster-admin", "get", "", "pods")
+                && !allows(&objects, "view", "get", "", "pods")
+        );
+        assert_eq!(objects.iter().filter(|object| object.name() == own.name()).collect::<Vec<_>>(), [&own]);
+    }
+}

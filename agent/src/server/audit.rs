@@ -1,0 +1,183 @@
+//! The audit log: who wrote, executed, read a Secret, pushed or failed to log in (docs/access-control.md).
+//!
+//! Entries are Kubernetes audit events at the level `Metadata`: they never contain a body or a header's credentials.
+
+mod files;
+
+use std::sync::Arc;
+
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, USER_AGENT};
+use serde_json::{Value, json};
+
+use super::listen::Connection;
+use super::path::Query;
+use crate::access::{Attributes, Caller, User};
+use crate::clock;
+pub use files::AuditLog;
+
+/// The query parameters that are logged. Others, such as a command's arguments, may hold secrets.
+const PARAMETERS: [&str; 10] =
+    ["container", "digest", "dryRun", "force", "from", "labelSelector", "name", "names", "ports", "signal"];
+/// Longest text that a client can put in one field.
+const LONGEST: usize = 512;
+
+fn short(text: &str) -> &str {
+    &text[..text.floor_char_boundary(LONGEST)]
+}
+
+/// Whether an allowed request is logged.
+pub fn is_notable(wanted: &Attributes<'_>) -> bool {
+    let Attributes { verb, group, resource, subresource, .. } = *wanted;
+    match (group, resource) {
+        ("", "secrets") => true,
+        _ if subresource == "proxy" => true,
+        // Reviews store nothing, and clients renew their leases every few seconds.
+        ("authentication.k8s.io" | "authorization.k8s.io", _) => false,
+        ("coordination.k8s.io", "leases") if matches!(verb, "update" | "patch") => false,
+        _ => wanted.path.is_none() && !matches!(verb, "get" | "list" | "watch"),
+    }
+}
+
+/// One request's entry. It is written when dropped, so a client cannot avoid it by disconnecting.
+pub struct Entry {
+    log: AuditLog,
+    received: jiff::Timestamp,
+    method: hyper::Method,
+    uri: hyper::Uri,
+    connection: Option<Connection>,
+    user_agent: Option<hyper::header::HeaderValue>,
+    has_credentials: bool,
+    /// The verb and the object, once the request is known to be notable or denied.
+    described: Option<(String, Value)>,
+    /// Who authenticated, or whose login failed.
+    pub user: Option<User>,
+    pub impersonated: Option<User>,
+    pub caller: Option<Arc<Caller>>,
+    /// `None` if the client disconnected before the response.
+    pub code: Option<u16>,
+}
+
+impl Entry {
+    pub fn begin<B>(log: &AuditLog, request: &Request<B>) -> Entry {
+        let connection = request.extensions().get::<Connection>().cloned();
+        let has_certificate = connection.as_ref().is_some_and(|connection| connection.has_certificate);
+        Entry {
+            log: log.clone(),
+            received: clock::wall(),
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            connection,
+            user_agent: request.headers().get(USER_AGENT).cloned(),
+            has_credentials: has_certificate || request.headers().contains_key(AUTHORIZATION),
+            described: None,
+            user: None,
+            impersonated: None,
+            caller: None,
+            code: None,
+        }
+    }
+
+    /// Marks the request for logging.
+    pub fn describe(&mut self, wanted: &Attributes<'_>) {
+        let Attributes { verb, group, resource, subresource, namespace, name, .. } = *wanted;
+        let fields = [
+            ("apiGroup", group),
+            ("resource", resource),
+            ("subresource", subresource),
+            ("namespace", namespace),
+            ("name", name),
+        ];
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        self.described = Some((short(verb).into(), fields.map(|(key, value)| (key, short(value))).collect()));
+    }
+
+    fn request_uri(&self, is_proxy: bool) -> String {
+        let path = self.uri.path();
+        if is_proxy {
+            // The rest belongs to the proxied server.
+            return super::proxy::split(path).0.into();
+        }
+        let query = Query::parse(self.uri.query());
+        let logged = PARAMETERS
+            .iter()
+            .chain(&["command"])
+            .filter_map(|name| Some(format!("{name}={}", query.get(name)?)));
+        // Of a command, only the program.
+        let logged = logged.map(|pair| pair.split(' ').next().unwrap_or("").to_string());
+        format!("{path}?{}", logged.collect::<Vec<_>>().join("&")).trim_end_matches('?').into()
+    }
+
+    fn event(&mut self) -> Value {
+        let (verb, mut object) =
+            self.described.take().unwrap_or_else(|| (short(self.method.as_str()).to_lowercase(), json!({})));
+        let is_proxy = object["subresource"] == "proxy" || self.uri.path().contains("/proxy/");
+        let mut event = json!({
+            "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": clock::uuid(),
+            "stage": if self.code.is_some() { "ResponseComplete" } else { "RequestReceived" },
+            "requestURI": short(&self.request_uri(is_proxy)), "verb": verb,
+            "user": self.user.as_ref().map_or(json!({}), User::info),
+            "requestReceivedTimestamp": format!("{:.6}", self.received), "stageTimestamp": format!("{:.6}", clock::wall()),
+        });
+        let mut annotations = None;
+        if let Some(notes) = self.caller.as_ref().map(|caller| caller.notes()) {
+            notes.created.iter().for_each(|name| object["name"] = json!(name));
+            annotations = (!notes.annotations.is_empty()).then(|| json!(notes.annotations));
+        }
+        let agent =
+            self.user_agent.as_ref().map(|agent| json!(short(&String::from_utf8_lossy(agent.as_bytes()))));
+        for (field, value) in [
+            ("objectRef", (!object["resource"].is_null()).then_some(object)),
+            ("impersonatedUser", self.impersonated.as_ref().map(User::info)),
+            (
+                "sourceIPs",
+                self.connection.as_ref().and_then(|connection| connection.peer).map(|peer| json!([peer])),
+            ),
+            ("userAgent", agent),
+            ("responseStatus", self.code.map(|code| json!({"metadata": {}, "code": code}))),
+            ("annotations", annotations),
+        ] {
+            value.into_iter().for_each(|value| event[field] = value);
+        }
+        event
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        // A client without credentials has not tried to log in: registry clients always start that way.
+        let is_failed_login = self.code == Some(401) && self.has_credentials;
+        let is_denied = is_failed_login || (self.code == Some(403) && self.caller.is_none());
+        if is_denied || (self.described.is_some() && self.code != Some(401)) {
+            let event = self.event();
+            self.log.write(is_denied, event);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_has_no_arguments_credentials_or_proxied_paths() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = AuditLog::open(directory.path());
+        for (uri, expected) in [
+            (
+                "/pods/p/exec?command=mysql&command=-phunter2&container=c",
+                "/pods/p/exec?container=c&command=mysql",
+            ),
+            ("/pods/p/exec?command=mysql+-phunter2", "/pods/p/exec?command=mysql"),
+            ("/api/v1/namespaces/a/pods/p/proxy/hunter2?name=hunter2", "/api/v1/namespaces/a/pods/p/proxy"),
+        ] {
+            let request = Request::get(uri).header(AUTHORIZATION, "Bearer hunter2").body(()).unwrap();
+            let event = Entry::begin(&log, &request).event();
+            assert_eq!(
+                (&event["requestURI"], &event["stage"]),
+                (&json!(expected), &json!("RequestReceived"))
+            );
+            assert!(!event.to_string().contains("hunter2"), "{event}");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Writes and rotates the audit log's files in a thread of their own, so that a slow disk never delays a request.
+//!
+//! Denied requests have their own file and queue: anyone can cause them, and they must not displace the others.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tracing::warn;
+
+/// The size at which a file is rotated, and the number of older files that are kept.
+const FILE_BYTES: u64 = 20 << 20;
+const KEPT: u32 = 4;
+/// Bytes that may wait for the disk. Further entries are dropped and counted.
+const QUEUE_BYTES: usize = 8 << 20;
+/// After a write, entries are collected for this long, so that a busy API does not wake the thread for each.
+const BATCH: Duration = Duration::from_millis(10);
+/// The annotation with the number of entries that were lost before this one.
+const LOST: &str = "skein.dev/entries-lost";
+
+#[derive(Default)]
+struct Backlog {
+    bytes: AtomicUsize,
+    lost: AtomicU64,
+}
+
+/// A line, whether it is a denial, and the number of entries that it stands for.
+type Line = (String, bool, u64);
+
+/// Cheap to clone. The thread ends with the last clone.
+#[derive(Clone)]
+pub struct AuditLog {
+    lines: mpsc::Sender<Line>,
+    backlogs: Arc<[Backlog; 2]>,
+}
+
+impl AuditLog {
+    /// The directory and its files are created when they are first needed.
+    #[expect(clippy::disallowed_methods, reason = "the thread ends when the last handle is dropped")]
+    pub fn open(directory: &Path) -> AuditLog {
+        let (lines, queue) = mpsc::channel();
+        let log = AuditLog { lines, backlogs: Arc::default() };
+        let (directory, backlogs) = (directory.to_path_buf(), log.backlogs.clone());
+        let thread = std::thread::Builder::new().name("audit".into());
+        let started = thread.spawn(move || {
+            let mut files =
+                ["audit.log", "denied.log"].map(|name| LogFile::new(directory.join(name), FILE_BYTES));
+            while let Ok(first) = queue.recv() {
+                let batch: Vec<Line> = std::iter::once(first).chain(queue.try_iter()).collect();
+                for (index, file) in files.iter_mut().enumerate() {
+                    file.write_batch(
+                        batch.iter().filter(|line| usize::from(line.1) == index),
+                        &backlogs[index],
+                    );
+                }
+                std::thread::sleep(BATCH);
+            }
+        });
+        if let Err(error) = started {
+            warn!(%error, "cannot start the audit log");
+        }
+        log
+    }
+
+    pub(super) fn write(&self, is_denied: bool, mut event: Value) {
+        let backlog = &self.backlogs[usize::from(is_denied)];
+        if backlog.bytes.load(Relaxed) > QUEUE_BYTES {
+            backlog.lost.fetch_add(1, Relaxed);
+            return;
+        }
+        let lost = backlog.lost.swap(0, Relaxed);
+        if lost > 0 {
+            event["annotations"][LOST] = json!(lost.to_string());
+        }
+        let mut line = serde_json::to_string(&event).unwrap_or_default();
+        line.push('\n');
+        backlog.bytes.fetch_add(line.len(), Relaxed);
+        let _ = self.lines.send((line, is_denied, lost + 1));
+    }
+}
+
+struct LogFile {
+    path: PathBuf,
+    limit: u64,
+    is_failing: bool,
+}
+
+impl LogFile {
+    fn new(path: PathBuf, limit: u64) -> LogFile {
+        LogFile { path, limit, is_failing: false }
+    }
+
+    fn write_batch<'a>(&mut self, lines: impl Iterator<Item = &'a Line> + Clone, backlog: &Backlog) {
+        let text: String = lines.clone().map(|line| line.0.as_str()).collect();
+        if text.is_empty() {
+            return;
+        }
+        let written = self.append(&text);
+        backlog.bytes.fetch_sub(text.len(), Relaxed);
+        if let Err(error) = &written {
+            backlog.lost.fetch_add(lines.map(|line| line.2).sum(), Relaxed);
+            if !self.is_failing {
+                warn!(path = %self.path.display(), %error, "cannot write the audit log: entries are lost");
+            }
+        }
+        self.is_failing = written.is_err();
+    }
+
+    /// Opens the file for each batch, so that an operator may move or delete it at any time.
+    fn append(&self, text: &str) -> io::Result<()> {
+        if self.path.metadata().is_ok_and(|file| file.len() + text.len() as u64 > self.limit) {
+            let numbered = |number: u32| self.path.with_extension(format!("log.{number}"));
+            (1..KEPT).rev().for_each(|number| drop(std::fs::rename(numbered(number), numbered(number + 1))));
+            std::fs::rename(&self.path, numbered(1))?;
+        }
+        let open = || File::options().append(true).create(true).mode(0o600).open(&self.path);
+        let mut file = open().or_else(|_| {
+            DirBuilder::new().mode(0o700).create(self.path.parent().unwrap_or(&self.path))?;
+            open()
+        })?;
+        let length = file.metadata()?.len();
+        // A full disk must not leave half a line.
+        file.write_all(text.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_file_is_rotated_and_the_oldest_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit/audit.log");
+        let file = LogFile::new(path.clone(), 6);
+        (10..24).for_each(|number| file.append(&format!("{number}\n")).unwrap());
+        let read = |extension| std::fs::read_to_string(path.with_extension(extension)).ok();
+        let found = ["log", "log.1", "log.4", "log.5"].map(read);
+        assert_eq!(
+            found.each_ref().map(Option::as_deref),
+            [Some("22\n23\n"), Some("20\n21\n"), Some("14\n15\n"), None]
+        );
+    }
+
+    #[test]
+    fn lost_entries_are_counted_in_the_next_one() {
+        let (lines, queue) = mpsc::channel();
+        let log = AuditLog { lines, backlogs: Arc::default() };
+        let directory = tempfile::tempdir().unwrap();
+        let mut unwritable = LogFile::new(directory.path().join("a/b/audit.log"), 100);
+        for _ in 0..2 {
+            log.write(false, json!({}));
+            unwritable.write_batch([queue.recv().unwrap()].iter(), &log.backlogs[0]);
+        }
+        log.write(false, json!({}));
+        assert_eq!(queue.recv().unwrap().0, format!("{}\n", json!({"annotations": {LOST: "2"}})));
+    }
+}

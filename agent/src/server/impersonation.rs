@@ -1,0 +1,105 @@
+//! Impersonation (`kubectl --as`): a request takes on another identity if its user may impersonate every part of it.
+
+use api::errors::ApiError;
+use hyper::header::HeaderMap;
+
+use super::path::unescape;
+use crate::access::{AUTHENTICATED, Attributes, User};
+
+const PREFIX: &str = "impersonate-";
+const AUTHENTICATION: &str = "authentication.k8s.io";
+const UNAUTHENTICATED: &str = "system:unauthenticated";
+
+/// Removes the headers, so that no proxied server sees them, and returns the identity that they name.
+pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
+    let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with(PREFIX)).cloned().collect();
+    let mut user = User::default();
+    for name in &names {
+        let values =
+            headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        let values: Vec<String> = values.collect();
+        headers.remove(name);
+        match (&name.as_str()[PREFIX.len()..], values.as_slice()) {
+            ("user", [name]) => user.name.clone_from(name),
+            ("uid", [uid]) => user.uid.clone_from(uid),
+            ("group", _) => user.groups = values,
+            (other, _) => match other.strip_prefix("extra-") {
+                Some(key) => drop(user.extra.insert(unescape(key), values)),
+                None => {
+                    return Err(ApiError::BadRequest(format!("the header {name} is unknown or repeated")));
+                }
+            },
+        }
+    }
+    match user.name.is_empty() {
+        true if user == User::default() => Ok(None),
+        true => Err(ApiError::BadRequest("impersonation needs a user name: add --as".into())),
+        false => Ok(Some(user)),
+    }
+}
+
+/// The permissions needed to impersonate this identity.
+pub fn permissions(user: &User) -> Vec<Attributes<'_>> {
+    let of = |group, resource, name| Attributes::resource("impersonate", group, resource).named("", name);
+    let mut all = vec![match user.as_service_account() {
+        Some((namespace, name)) => Attributes { namespace, ..of("", "serviceaccounts", name) },
+        None => of("", "users", &user.name),
+    }];
+    all.extend(user.groups.iter().map(|group| of("", "groups", group)));
+    all.extend((!user.uid.is_empty()).then(|| of(AUTHENTICATION, "uids", &user.uid)));
+    for (key, values) in &user.extra {
+        all.extend(
+            values
+                .iter()
+                .map(|value| Attributes { subresource: key, ..of(AUTHENTICATION, "userextras", value) }),
+        );
+    }
+    all
+}
+
+/// Adds the groups that the identity would have if it had authenticated itself.
+pub fn completed(mut user: User) -> User {
+    if let Some((namespace, name)) = user.as_service_account().filter(|_| user.groups.is_empty()) {
+        user.groups = User::service_account(namespace, name).groups;
+    }
+    let is_anonymous = user.name == "system:anonymous" || user.is_in(UNAUTHENTICATED);
+    user.with_group(if is_anonymous { UNAUTHENTICATED } else { AUTHENTICATED })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn taken(headers: &[(&str, &str)]) -> Result<Option<User>, ApiError> {
+        let pairs = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let mut headers: HeaderMap = pairs.collect();
+        take(&mut headers).inspect(|_| assert!(headers.is_empty()))
+    }
+
+    #[test]
+    fn every_part_of_an_identity_needs_its_own_permission() {
+        let headers = [
+            ("impersonate-user", "system:serviceaccount:a:bot"),
+            ("impersonate-group", "x"),
+            ("impersonate-group", "system:masters"),
+            ("impersonate-uid", "7"),
+            ("impersonate-extra-a%2fb", "c"),
+        ];
+        let user = taken(&headers).unwrap().unwrap();
+        let needed = permissions(&user)
+            .into_iter()
+            .map(|p| format!("{} {} {}", p.full_resource(), p.namespace, p.name));
+        let expected =
+            ["serviceaccounts a bot", "groups  x", "groups  system:masters", "uids  7", "userextras/a/b  c"];
+        assert_eq!(needed.collect::<Vec<_>>(), expected);
+        let groups = completed(taken(&headers[..1]).unwrap().unwrap()).groups;
+        assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:a", AUTHENTICATED]);
+    }
+
+    #[test]
+    fn an_incomplete_identity_is_rejected() {
+        assert_eq!(taken(&[]), Ok(None));
+        assert!(taken(&[("impersonate-group", "system:masters")]).is_err());
+        assert!(taken(&[("impersonate-user", "a"), ("impersonate-user", "b")]).is_err());
+    }
+}

@@ -42,6 +42,7 @@ fn subresource_kind(row: &Kind, subresource: &str) -> (&'static str, &'static st
         "eviction" => ("policy", "v1", "Eviction"),
         "exec" => ("", "v1", "PodExecOptions"),
         "portforward" => ("", "v1", "PodPortForwardOptions"),
+        "token" => ("authentication.k8s.io", "v1", "TokenRequest"),
         _ => (row.group, row.version, row.kind),
     }
 }
@@ -50,7 +51,7 @@ fn subresource_verbs(subresource: &str) -> &'static [&'static str] {
     match subresource {
         "log" => &["get"],
         "attach" | "exec" | "portforward" => &["create", "get"],
-        "eviction" => &["create"],
+        "eviction" | "token" => &["create"],
         "finalize" => &["update"],
         "proxy" => &["create", "delete", "get", "patch", "update"],
         _ => &["get", "patch", "update"],

@@ -14,7 +14,7 @@ use crate::errors::Cause;
 use crate::names::NameForm;
 use crate::object::Object;
 pub use registry::{KindConflict, Registry};
-pub use rows::{KINDS, OLDER, REVIEWS};
+pub use rows::{KINDS, OLDER, REVIEWS, TOKEN_REQUEST};
 
 /// A column of the kind's table. `wide` columns are printed by `-o wide` only.
 #[derive(Debug, Clone, Copy)]

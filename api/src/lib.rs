@@ -31,6 +31,7 @@ pub mod quantity;
 pub mod reference;
 pub mod schema;
 pub mod selector;
+pub mod service_accounts;
 pub mod skein_v1;
 pub mod tables;
 pub mod typed;

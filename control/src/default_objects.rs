@@ -1,10 +1,10 @@
 //! Creates the default objects, and recreates them if they are deleted: each namespace's service account and
 //! CA certificate, the default network, and the system priority classes.
 
-use api::Object;
 use api::kinds::Kind;
 use api::network::Network;
 use api::typed::{self, ConfigMap, PriorityClass, ServiceAccount};
+use api::{Object, service_accounts};
 use serde_json::{Value, json};
 
 use super::key::ObjectKey;
@@ -13,7 +13,7 @@ use super::template;
 
 /// The objects of every namespace, by kind and name.
 const NAMESPACE_OBJECTS: [(&Kind, &str); 2] =
-    [(ServiceAccount::KIND, "default"), (ConfigMap::KIND, "kube-root-ca.crt")];
+    [(ServiceAccount::KIND, service_accounts::DEFAULT), (ConfigMap::KIND, service_accounts::ROOT_CA)];
 /// Name, value and description.
 const PRIORITY_CLASSES: [(&str, i64, &str); 2] = [
     ("system-cluster-critical", 2_000_000_000, "For pods that the cluster needs, on whichever machine."),

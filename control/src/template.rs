@@ -3,8 +3,9 @@
 //! Sets the owner references, and the metadata and initial status that the API server would set.
 
 use api::kinds::Kind;
-use api::typed::{AnyObject, ObjectMeta, Pod, PodTemplateSpec, Workload};
-use api::{Object, defaults, first_status, names};
+use api::typed::{AnyObject, ObjectMeta, Pod, PodTemplateSpec, ServiceAccount, Workload};
+use api::{Object, defaults, first_status, names, service_accounts};
+use raft_store::version;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -89,6 +90,11 @@ pub fn named_pod(
     metadata.owner_references().push(controller_reference(owner));
     metadata.finalizers().set_if_present(template.metadata().finalizers());
     let mut new = complete(cx, Pod::KIND, owner.object.namespace(), object);
+    if cx.version >= version::ACCESS_CONTROL {
+        let name = service_accounts::requested_by(&new.object);
+        let account = cx.cached(&ObjectKey::new(ServiceAccount::KIND, owner.object.namespace(), name));
+        service_accounts::admit(&mut new.object, account.map(|cached| &cached.object), cx.random.next());
+    }
     let status = first_status::of_pod(&new.object);
     Pod::edit(&mut new.object).status().set_json(status);
     new

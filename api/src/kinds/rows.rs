@@ -6,7 +6,7 @@ mod skein;
 use super::Kind;
 use crate::names::NameForm;
 use crate::{tables, validate};
-pub use reviews::REVIEWS;
+pub use reviews::{REVIEWS, TOKEN_REQUEST};
 
 const BASE: Kind = Kind {
     group: "",
@@ -206,6 +206,7 @@ pub static KINDS: [Kind; 41] = [
         plural: "serviceaccounts",
         singular: "serviceaccount",
         short_names: &["sa"],
+        subresources: &["token"],
         type_name: "core.v1.ServiceAccount",
         columns: tables::NAME_AND_AGE,
         ..BASE

@@ -6,6 +6,8 @@ use super::pod::one_of;
 use super::workload::not_negative;
 use crate::errors::Cause;
 use crate::names;
+use crate::service_accounts::{LIFETIME_RULE, LIFETIMES_S};
+use crate::typed::VolumeProjection;
 
 const HANDLERS: [&str; 5] = ["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
 /// Pod fields that an environment variable can reference.
@@ -102,13 +104,18 @@ pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Validates the files of a downward API volume.
+/// Validates the files of a downward API volume, and projected tokens.
 pub fn files(at: &str, volume: &Value, causes: &mut Vec<Cause>) {
     let projected = volume["projected"]["sources"].as_array().into_iter().flatten().enumerate();
     let projected = projected.map(|(place, source)| (format!("projected.sources[{place}]."), source));
     for (path, source) in projected.chain([(String::new(), volume)]) {
         for (index, file) in source["downwardAPI"]["items"].as_array().into_iter().flatten().enumerate() {
             pod_field(&format!("{at}.{path}downwardAPI.items[{index}]"), file, OF_FILES, causes);
+        }
+        let lifetime = VolumeProjection::new(source).service_account_token().expiration_seconds();
+        if let Some(seconds) = lifetime.filter(|seconds| !LIFETIMES_S.contains(seconds)) {
+            let field = format!("{at}.{path}serviceAccountToken.expirationSeconds");
+            causes.push(Cause::invalid(&field, &json!(seconds), LIFETIME_RULE));
         }
     }
 }

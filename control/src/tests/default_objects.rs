@@ -1,5 +1,6 @@
 //! Tests the default objects of a cluster and a namespace.
 
+use raft_store::{Command, Version, version};
 use serde_json::json;
 
 use super::fixture::{CA_CERTIFICATE, Fixture};
@@ -25,6 +26,25 @@ fn every_namespace_has_a_service_account_and_the_ca_certificate() {
     });
     fixture.settle();
     assert_eq!(count(&fixture), (1, 1), "the default objects are deleted with their namespace");
+}
+
+#[test]
+fn new_pods_get_a_token_from_version_5_on_unless_their_account_opts_out() {
+    let mut fixture = Fixture::at_version(&["a"], Version(4));
+    let scale_and_count = |fixture: &mut Fixture, replicas: i64| {
+        fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(replicas)));
+        fixture.converge();
+        let pods = fixture.active();
+        (pods.len(), pods.iter().filter(|pod| !pod.list("/spec/volumes").is_empty()).count())
+    };
+    fixture.deployment("web", 1);
+    assert_eq!(scale_and_count(&mut fixture, 1), (1, 0));
+    fixture.propose(Command::SetVersion { version: version::ACCESS_CONTROL, epoch: fixture.epoch() });
+    assert_eq!(scale_and_count(&mut fixture, 2), (2, 1));
+    fixture.change("ServiceAccount", "default", |account| {
+        account.set(&["automountServiceAccountToken"], json!(false));
+    });
+    assert_eq!(scale_and_count(&mut fixture, 3), (3, 1));
 }
 
 #[test]

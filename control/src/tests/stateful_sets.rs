@@ -192,8 +192,9 @@ fn claims_are_created_with_the_pod_and_reused_by_its_replacement() {
     assert!(api::validate::create(kind("PersistentVolumeClaim"), &claim).is_ok());
     assert_eq!((claim.label("app"), claim.text("/status/phase")), (Some("web"), "Bound"));
     assert!(claim.list("/metadata/ownerReferences").is_empty());
-    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data-web-0"}}]);
-    assert_eq!(pod.0["spec"]["volumes"], volumes);
+    let [data, token] = pod.list("/spec/volumes") else { panic!("{pod:?}") };
+    assert_eq!(*data, json!({"name": "data", "persistentVolumeClaim": {"claimName": "data-web-0"}}));
+    assert!(api::service_accounts::is_automounted(api::typed::Volume::new(token)));
     fixture.remove(&pod);
     fixture.converge();
     let reused = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();

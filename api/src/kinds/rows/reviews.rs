@@ -4,13 +4,29 @@ use super::{BASE, Kind};
 
 const REVIEW: Kind = Kind { namespaced: false, verbs: &["create"], ..BASE };
 
-pub static REVIEWS: [Kind; 5] = [
+/// The body of the subresource `serviceaccounts/token`.
+pub static TOKEN_REQUEST: Kind = Kind {
+    group: "authentication.k8s.io",
+    kind: "TokenRequest",
+    type_name: "authentication.v1.TokenRequest",
+    ..REVIEW
+};
+
+pub static REVIEWS: [Kind; 6] = [
     Kind {
         group: "authentication.k8s.io",
         kind: "SelfSubjectReview",
         plural: "selfsubjectreviews",
         singular: "selfsubjectreview",
         type_name: "authentication.v1.SelfSubjectReview",
+        ..REVIEW
+    },
+    Kind {
+        group: "authentication.k8s.io",
+        kind: "TokenReview",
+        plural: "tokenreviews",
+        singular: "tokenreview",
+        type_name: "authentication.v1.TokenReview",
         ..REVIEW
     },
     Kind {

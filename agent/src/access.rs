@@ -8,6 +8,7 @@ pub(crate) mod escalation;
 pub(crate) mod keeper;
 pub(crate) mod policy;
 pub(crate) mod rules;
+pub(crate) mod tokens;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -33,11 +33,16 @@ pub fn random_u64() -> u64 {
 }
 
 /// Fills a buffer from the kernel's generator.
-#[expect(clippy::disallowed_methods, reason = "this is the module that draws randomness")]
 pub fn fill_random(bytes: &mut [u8]) {
     use ring::rand::SecureRandom;
     // getrandom(2) cannot fail once the kernel's pool is seeded; before that it waits.
-    ring::rand::SystemRandom::new().fill(bytes).expect("the kernel provides random bytes");
+    secure_random().fill(bytes).expect("the kernel provides random bytes");
+}
+
+/// The kernel's generator, for signatures.
+#[expect(clippy::disallowed_methods, reason = "this is the module that draws randomness")]
+pub fn secure_random() -> ring::rand::SystemRandom {
+    ring::rand::SystemRandom::new()
 }
 
 /// A random UUID (RFC 9562, version 4).

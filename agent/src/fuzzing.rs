@@ -8,6 +8,7 @@ use raft_store::{
     Command, Compare, Expect, Key, NodeId, Op, Outcome, Refusal, Revision, SessionId, Transaction,
 };
 
+use crate::access::tokens::claims::Claims;
 use crate::identity::pki::Token;
 use crate::members::membership::{Effect, Input, Membership};
 use crate::mesh::wire::{
@@ -51,6 +52,7 @@ decoders! {
         ("stream-frame", frames, check_frame);
         ("spdy", spdy_clients, check_spdy);
         ("join-token", tokens, check_token);
+        ("service-account-token", account_tokens, check_account_token);
         ("gossip-packet", gossip_packets, check_gossip_packet);
         ("gossip-knowledge", gossip_knowledge, check_gossip_knowledge);
     }
@@ -104,6 +106,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::NewEpoch { epoch: 2, members: "[]".into() },
         Request::Await { epoch: 1 << 33, instead_of: vec![1 << 32] },
         Request::Marks,
+        Request::SignToken(b"{}".to_vec()),
         Request::Life { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
     ];
     all.iter().map(wire::encode).collect()
@@ -213,6 +216,19 @@ fn check_token(bytes: &[u8]) -> Result<bool, String> {
         Ok(again) if again == token => Ok(true),
         other => Err(format!("the token {token} reads as {other:?}")),
     }
+}
+
+fn account_tokens() -> Vec<Vec<u8>> {
+    use base64::Engine;
+    let encode = |bytes: &[u8]| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes);
+    let claims = Claims::of_secret("s", &api::Object(serde_json::json!({"metadata": {"name": "a"}})));
+    let payload = serde_json::to_vec(&claims).unwrap_or_default();
+    vec![[&br#"{"alg":"ES256"}"#[..], &payload, &[7; 64]].map(encode).join(".").into_bytes()]
+}
+
+/// The token of a Secret is decoded without a signature check.
+fn check_account_token(bytes: &[u8]) -> Result<bool, String> {
+    Ok(Claims::unverified(&String::from_utf8_lossy(bytes)).map(|claims| claims.user()).is_some())
 }
 
 fn supports() -> Vec<Vec<u8>> {

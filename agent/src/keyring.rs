@@ -10,6 +10,7 @@ pub(crate) mod keeper;
 pub mod seal;
 pub(crate) mod secrets;
 pub(crate) mod signing;
+pub(crate) mod token_key;
 
 use std::path::Path;
 
@@ -25,6 +26,7 @@ use crate::identity::{self, IdentityError};
 use holders::Keys;
 use seal::{SealKey, SealPublic};
 pub use secrets::Secrets;
+use token_key::{PublicKey, TokenKey};
 
 /// The keyring's key in the store.
 pub const KEY: &str = "k/keyring";
@@ -46,6 +48,9 @@ pub struct Ring {
     /// The wrap for the recovery key, of which the cluster knows only the public key.
     #[serde(default)]
     recovery: Option<Wrap>,
+    /// Hex of the public key that verifies service account tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token_key: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +98,9 @@ impl Ring {
                 seal::seal(key, fresh(), &context(cluster, id), &plain).ok_or(SealError(NodeId(id)))?;
             Ok(Wrap { id, key: pki::hex(key), sealed: STANDARD.encode(sealed) })
         };
+        let token_key = secrets.service_account_key.as_deref().and_then(TokenKey::from_pem);
         Ok(Ring {
+            token_key: token_key.map(|key| key.public().to_hex()),
             version: VERSION,
             generation: secrets.generation(),
             wraps: holders.iter().map(|(id, key)| wrap(id.0, key)).collect::<Result<_, _>>()?,
@@ -115,6 +122,11 @@ impl Ring {
     /// The public part of the recovery key.
     pub fn recovery(&self) -> Option<SealPublic> {
         public_of_text(&self.recovery.as_ref()?.key)
+    }
+
+    /// The key that verifies service account tokens.
+    pub(crate) fn token_key(&self) -> Option<PublicKey> {
+        PublicKey::from_hex(self.token_key.as_ref()?)
     }
 
     /// Opens it as a member.

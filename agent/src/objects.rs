@@ -16,6 +16,7 @@ mod rules;
 pub(crate) mod sealed;
 mod secret;
 mod service;
+pub(crate) mod token_secrets;
 
 use std::sync::Arc;
 

@@ -23,6 +23,7 @@ pub(crate) mod resources;
 pub(crate) mod reviews;
 pub(crate) mod skein_api;
 pub mod store_stream;
+mod tokens;
 pub(crate) mod watch;
 
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request};
 
 pub use crate::access::User;
+use crate::access::tokens::Tokens;
 use crate::access::{AUTHENTICATED, Attributes, Authorizer, Caller};
 use crate::cluster::Cluster;
 use crate::keyring::data_keys::KeyAccess;
@@ -63,6 +65,7 @@ pub(crate) struct ApiServer {
     pub fabric: FabricHandle,
     pub passwords: Arc<Passwords>,
     pub authorizer: Authorizer,
+    pub tokens: Tokens,
     pub audit: AuditLog,
     pub lifecycle: Lifecycle,
 }
@@ -105,8 +108,10 @@ async fn admit(
     if server.lifecycle.is_removed() && presented.as_ref().is_none_or(|user| !user.local) {
         return Err(ApiError::Unavailable(removal::MESSAGE.into()));
     }
-    let mut user =
-        authentication::authenticate(presented).ok_or(ApiError::Unauthorized)?.with_group(AUTHENTICATED);
+    let presented = authentication::authenticate(presented);
+    let mut user = tokens::authenticate(&server.tokens, presented, request.headers_mut())
+        .await?
+        .with_group(AUTHENTICATED);
     request.extensions().get().into_iter().for_each(Connection::mark_authenticated);
     entry.user = Some(user.clone());
     if let Some(other) = impersonation::take(request.headers_mut())? {
@@ -195,6 +200,11 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         }
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
+        Route::Issuer => Ok(tokens::issuer()),
+        Route::IssuerKeys => tokens::keys(objects).await,
+        Route::Review(kind, _) if kind.kind == "TokenReview" => {
+            tokens::review(&server.tokens, kind, request).await
+        }
         Route::Review(kind, namespace) => reviews::answer(kind, &namespace, caller, request).await,
         Route::Own(rest) => skein_api::answer(server, &caller.user, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
@@ -206,7 +216,8 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
                 pod_streams::forward(&server.access, &resource, request).await
             }
             (Method::POST, Some("eviction")) => eviction::answer(objects, &resource, request).await,
-            (_, Some("log" | "exec" | "attach" | "portforward" | "eviction")) => {
+            (Method::POST, Some("token")) => tokens::request(objects, &resource, request).await,
+            (_, Some("log" | "exec" | "attach" | "portforward" | "eviction" | "token")) => {
                 http::refuse(request, ApiError::MethodNotAllowed).await
             }
             (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,

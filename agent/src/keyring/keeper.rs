@@ -1,5 +1,5 @@
 //! The leader's keyring driver: stores the keyring, seals it to the nodes that [`super::holders`] selects,
-//! and replaces the recovery key.
+//! adds the key for service account tokens, and replaces the recovery key.
 //!
 //! Each write carries the leader's epoch and the revision that was read. Nothing unsealed leaves this
 //! process.
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use raft_store::{Epoch, Millis, NodeId, View};
+use raft_store::{Epoch, Millis, NodeId, View, version};
 use tracing::{info, warn};
 
 use super::holders::{Holders, Inputs, Keys, Step, may_vote};
@@ -107,6 +107,12 @@ impl Keeper {
         let (keys, held) = (self.cache.keys.clone(), ring.held());
         let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
         let Step::Seal { to, new_data_key } = self.core.next(Millis(clock::millis()), &inputs) else {
+            if view.version() >= version::ACCESS_CONTROL && ring.token_key().is_none() {
+                let mut secrets = keyring.open(ring)?;
+                secrets.ensure_token_key();
+                write(&keyring.cluster, epoch, Some(view), &secrets, &held, ring.recovery()).await?;
+                info!("added the key for service account tokens to the keyring");
+            }
             return Ok(may_vote(promoting, &keys, &held));
         };
         let mut secrets = keyring.open(ring)?;

@@ -1,5 +1,5 @@
-//! The decrypted contents of the keyring (the CA key, each generation of data keys, and a slot for the
-//! service account key), and the encryption of Secrets.
+//! The decrypted contents of the keyring (the CA key, each generation of data keys, and the key that signs
+//! service account tokens), and the encryption of Secrets.
 //!
 //! The contents are wiped on drop, and must never be stored, logged or sent unsealed.
 
@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
+
+use crate::identity::pki;
 
 /// The first bytes of an encrypted Secret, which include the format version.
 const MAGIC: &[u8; 4] = b"SKS1";
@@ -55,6 +57,13 @@ impl Secrets {
             generation: 1,
             data_keys: BTreeMap::from([(1, data_key)]),
             service_account_key: None,
+        }
+    }
+
+    /// Generates the key that signs service account tokens, unless there is one.
+    pub fn ensure_token_key(&mut self) {
+        if self.service_account_key.is_none() {
+            self.service_account_key = pki::new_key().ok();
         }
     }
 

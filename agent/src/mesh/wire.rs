@@ -110,6 +110,9 @@ pub enum Request {
     /// Run the test pods of `doctor` until the sender closes the stream. Answered by `Done` once they are
     /// attached. From cluster version 5 on.
     RunTestPods,
+    /// To a node that can open the keyring: sign a service account token (`crate::access::tokens::issue`, JSON).
+    /// From cluster version 5 on.
+    SignToken(Vec<u8>),
 }
 
 /// The kind of session that a client opens in a container.
@@ -238,6 +241,8 @@ pub enum Response {
     Findings(Vec<u8>),
     /// A `control::fencing::Record`, JSON.
     Leases(String),
+    /// A service account token.
+    Token(String),
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of

@@ -18,6 +18,7 @@ mod replaced;
 mod shared;
 pub(crate) mod spec;
 pub(crate) mod status;
+mod tokens;
 mod volumes;
 
 use std::collections::BTreeMap;

@@ -11,7 +11,10 @@ impl Objects {
     /// Decides whether the caller may store `new`. The agent's own writes have no caller.
     pub(super) fn guard(&self, kind: &Kind, old: Option<&Object>, new: &Object) -> Result<(), ApiError> {
         match &self.caller {
-            Some(caller) if !caller.user.is_admin() => check_escalation(caller, kind, old, new),
+            Some(caller) if !caller.user.is_admin() => {
+                super::token_secrets::guard(caller, old, new)?;
+                check_escalation(caller, kind, old, new)
+            }
             _ => Ok(()),
         }
     }

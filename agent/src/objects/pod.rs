@@ -1,13 +1,43 @@
-//! API rules for pods: their initial status, their grace period, and the condition that records an eviction.
+//! API rules for pods: their initial status, their service account, their grace period, and the condition that
+//! records an eviction.
 
-use api::{Object, duration, first_status};
+use api::typed::ServiceAccount;
+use api::{Object, duration, first_status, keys, service_accounts};
 use jiff::Timestamp;
+use raft_store::{View, version};
 use serde_json::{Value, json};
 
 use super::delete::DeleteOptions;
+use crate::store::{TransactionBuilder, shared_object};
 
 pub fn prepare(object: &mut Object) {
     object.0["status"] = first_status::of_pod(object);
+}
+
+/// Gives a new pod its account's token. The write fails if this view's account is outdated.
+pub fn admit_account(
+    plan: TransactionBuilder,
+    pod: &mut Object,
+    view: &View,
+    random: u64,
+) -> TransactionBuilder {
+    if view.version() < version::ACCESS_CONTROL {
+        return plan;
+    }
+    let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::requested_by(pod));
+    let entry = view.get(key.as_bytes());
+    service_accounts::admit(pod, entry.and_then(shared_object).as_deref(), random);
+    plan.expect_unchanged(&key, entry)
+}
+
+/// Warns about a manifest whose account does not exist. Kubernetes rejects it, but earlier releases did not.
+pub fn missing_account(pod: &Object, namespace: &str, view: &View) -> Vec<String> {
+    let name = service_accounts::requested_by(pod);
+    let exists = || view.get(keys::object(ServiceAccount::KIND, namespace, name).as_bytes()).is_some();
+    if !pod.uid().is_empty() || name == service_accounts::DEFAULT || exists() {
+        return Vec::new();
+    }
+    vec![format!("the service account {name:?} does not exist: the pod gets no token until it is created")]
 }
 
 /// Ephemeral containers can be added only through their subresource.

@@ -102,11 +102,15 @@ static RULES: [Rules; 19] = [
     Rules {
         kind: typed::Pod::ID,
         prepare: pod::prepare,
-        preserve: pod::keep_ephemeral_containers,
-        allocate: |old, new, view, _| match old {
-            None => Ok(holds::take(new, view)),
+        preserve: |old, new| {
+            pod::keep_ephemeral_containers(old, new);
+            api::service_accounts::preserve(old, new);
+        },
+        allocate: |old, new, view, random| match old {
+            None => Ok(pod::admit_account(holds::take(new, view), new, view, random())),
             Some(_) => Ok(TransactionBuilder::new()),
         },
+        warnings: pod::missing_account,
         grace: pod::grace,
         on_terminating: pod::mark_interrupted,
         outlives_finalizers: pod::outlives_finalizers,

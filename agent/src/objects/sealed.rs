@@ -11,7 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use raft_store::{Entry, View};
 use serde_json::{Map, Value, json};
 
-use super::Objects;
+use super::{Objects, secret};
+use crate::access::tokens::claims::{self, Claims, DIGEST_FIELD};
 use crate::clock;
 use crate::keyring::data_keys::{DataKeys, SEALED, is_encrypted};
 use crate::store::decode_object;
@@ -44,7 +45,7 @@ impl Opener {
         let object = decode_object(entry)?;
         Ok(self.open(object.clone()).unwrap_or_else(|error| {
             let mut redacted = object;
-            redacted.0.as_object_mut().map(|map| map.remove(SEALED));
+            redacted.0.as_object_mut().map(|map| (map.remove(SEALED), map.remove(DIGEST_FIELD)));
             redacted.set_annotation(UNREADABLE, &error.to_string());
             redacted
         }))
@@ -53,6 +54,7 @@ impl Opener {
     pub fn open(&self, mut object: Object) -> Result<Object, ApiError> {
         let (Some(keys), Some(map)) = (&self.0, object.0.as_object_mut()) else { return Ok(object) };
         let Some(sealed) = map.remove(SEALED) else { return Ok(object) };
+        map.remove(DIGEST_FIELD);
         let sealed = STANDARD.decode(sealed.as_str().unwrap_or("")).unwrap_or_default();
         let opened = keys.open_secret(context(&object).as_bytes(), &sealed);
         let opened = opened.map_err(|error| {
@@ -85,6 +87,9 @@ impl Opener {
         // Fails only if the current generation's key is missing, and a keyring always has it.
         let sealed = keys.seal_secret(nonce, context(object).as_bytes(), plain.as_bytes());
         stored.0[SEALED] = json!(STANDARD.encode(sealed.unwrap_or_default()));
+        if let Some(token) = secret::token(object).filter(|token| Claims::unverified(token).is_some()) {
+            stored.0[DIGEST_FIELD] = claims::digest(&token).into();
+        }
         stored.to_vec()
     }
 

@@ -1,6 +1,8 @@
-//! Merges a Secret's `stringData` into its `data`.
+//! Merges a Secret's `stringData` into its `data`, and reads its service account token.
 
 use api::Object;
+use api::service_accounts::SECRET_TYPE;
+use api::typed::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -13,6 +15,17 @@ pub fn merge_string_data(object: &mut Object) {
     for (key, value) in text {
         object.set(&["data", &key], json!(STANDARD.encode(value.as_str().unwrap_or(""))));
     }
+}
+
+pub fn is_token_secret(object: &Object) -> bool {
+    object.kind() == Secret::KIND.kind && Secret::of(object).type_() == SECRET_TYPE
+}
+
+/// The token of a token Secret, unless it is empty.
+pub fn token(secret: &Object) -> Option<String> {
+    let encoded = Secret::of(secret).data().get("token").filter(|_| is_token_secret(secret))?;
+    let bytes = STANDARD.decode(encoded).ok().filter(|bytes| !bytes.is_empty())?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

@@ -69,7 +69,9 @@ impl Entry {
             uri: request.uri().clone(),
             connection,
             user_agent: request.headers().get(USER_AGENT).cloned(),
-            has_credentials: has_certificate || request.headers().contains_key(AUTHORIZATION),
+            has_credentials: has_certificate
+                || request.headers().contains_key(AUTHORIZATION)
+                || super::tokens::is_in_subprotocol(request.headers()),
             described: None,
             user: None,
             impersonated: None,

@@ -14,6 +14,9 @@ pub enum Route {
     OpenApiIndex,
     OpenApi(String),
     OpenApiV2,
+    /// The discovery document and the keys of the issuer of service account tokens.
+    Issuer,
+    IssuerKeys,
     /// `/skein/v1/...`, the rest of the path.
     Own(String),
     Resource(Resource),
@@ -42,6 +45,8 @@ pub fn parse(path: &str) -> Result<Route, ApiError> {
         ["openapi", "v2"] => Ok(Route::OpenApiV2),
         ["openapi", "v3"] => Ok(Route::OpenApiIndex),
         ["openapi", "v3", rest @ ..] => Ok(Route::OpenApi(rest.join("/"))),
+        [".well-known", "openid-configuration"] => Ok(Route::Issuer),
+        ["openid", "v1", "jwks"] => Ok(Route::IssuerKeys),
         ["skein", "v1", rest @ ..] => Ok(Route::Own(rest.join("/"))),
         ["api", version] => Ok(Route::GroupVersion(String::new(), (*version).into())),
         ["apis", group, version] => Ok(Route::GroupVersion((*group).into(), (*version).into())),

@@ -10,6 +10,7 @@ use runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
+use crate::access::tokens::issue;
 use crate::clock::spawn;
 use crate::cluster::Cluster;
 use crate::identity::roster;
@@ -129,6 +130,7 @@ async fn answer(
             duplicate_members::handle(cluster, &peers.incarnations, from, number, &place)
         }
         Request::DataKeys => peers.keyring.handle_request(),
+        Request::SignToken(bytes) => issue::handle_request(&peers.keyring, from, &bytes).await,
         Request::Pull(bytes) => peers.images.pull_for(&bytes).await,
         Request::PullProgress(key) => {
             Response::PullProgress(peers.images.progress_of(&key).to_string().into_bytes())

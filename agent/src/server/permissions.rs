@@ -55,6 +55,8 @@ impl Asked {
                 | Route::Groups
                 | Route::Group(_)
                 | Route::GroupVersion(..)
+                | Route::Issuer
+                | Route::IssuerKeys
                 | Route::OpenApiIndex
                 | Route::OpenApi(_)
                 | Route::OpenApiV2,

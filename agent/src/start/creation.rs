@@ -90,7 +90,8 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
         ca_certificate: authority.certificate.clone(),
         known: vec![member],
     };
-    let secrets = Secrets::new(authority.key.clone(), keyring::fresh());
+    let mut secrets = Secrets::new(authority.key.clone(), keyring::fresh());
+    secrets.ensure_token_key();
     Ok(NewCluster { identity, secrets, seal_key, recovery_key: SealKey::from_bytes(keyring::fresh()) })
 }
 

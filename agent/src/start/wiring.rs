@@ -9,6 +9,7 @@ use runtime::Runtime;
 use tokio::sync::mpsc;
 
 use crate::access::Authorizer;
+use crate::access::tokens::Tokens;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -32,7 +33,7 @@ use crate::node::ingress::ports::IngressState;
 use crate::node::worker::PodHost;
 use crate::node::worker::addresses::Addresses;
 use crate::node::{StatusSources, dns, shutdown, worker};
-use crate::objects::Objects;
+use crate::objects::{Objects, token_secrets};
 use crate::recovery::{Recovery, backup, rebuild};
 use crate::server::audit::AuditLog;
 use crate::server::listen::{self, Handler, ListenerOptions};
@@ -123,6 +124,7 @@ pub(super) async fn start(
     serve_clients(&server, &credential, api)?;
     spawn(leader::run(keyring.clone(), pings, host.images.clone()));
     spawn(controllers::run(cluster.clone()));
+    spawn(token_secrets::run(host.objects.clone()));
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
@@ -175,6 +177,7 @@ fn api_server(host: &PodHost, keyring: &KeyAccess) -> ApiServer {
         fabric: fabric.clone(),
         passwords: Arc::default(),
         authorizer: Authorizer::new(cluster.store.clone()),
+        tokens: Tokens::new(cluster.store.clone()),
         audit: AuditLog::open(&cluster.config.data.join("audit")),
         lifecycle: lifecycle.clone(),
     }

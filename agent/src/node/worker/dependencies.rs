@@ -66,8 +66,7 @@ pub fn pull_secrets(pod: &Object, view: &View) -> Vec<String> {
 
 /// The key of the pod's ServiceAccount, if that supplies its pull secrets.
 fn account_key(pod: &Object) -> Option<String> {
-    let spec = Pod::of(pod).spec();
-    let name = non_empty(spec.service_account_name()).unwrap_or("default");
+    let (spec, name) = (Pod::of(pod).spec(), api::service_accounts::name_of(pod));
     spec.image_pull_secrets().is_empty().then(|| keys::object(ServiceAccount::KIND, pod.namespace(), name))
 }
 

@@ -198,7 +198,7 @@ fn field(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
         "spec.nodeName" | "spec.host" => Some(context.node.into()),
         "status.podIP" | "status.podIPs" => Some(context.pod_ip.into()),
         "status.hostIP" | "status.hostIPs" => Some(context.host_ip.into()),
-        "spec.serviceAccountName" => Some("default".into()),
+        "spec.serviceAccountName" => Some(api::service_accounts::name_of(pod).into()),
         _ => None,
     }
 }
@@ -252,6 +252,7 @@ mod tests {
             secret: &|name| {
                 (name == "s").then(|| Object(json!({"data": {"p": "aHVudGVyMg==", "b": "/w=="}})))
             },
+            token: &|_| Ok(None),
             services: &|_| vec![service()],
             pod_ip: "10.42.0.2",
             host_ip: "10.0.0.1",

@@ -31,6 +31,7 @@ use super::probes::{Effect, Input, ProbeId, Probes, Running};
 use super::probing;
 use super::shared::Shared;
 use super::status::{self, Reason, Waiting};
+use super::tokens::PodTokens;
 use super::{claims, spec};
 use crate::clock;
 use crate::cluster::Cluster;
@@ -101,6 +102,7 @@ pub struct PodTask {
     /// Reads the Secrets that the pod names.
     opener: Opener,
     pulling: Pulling,
+    tokens: PodTokens,
 }
 
 impl PodTask {
@@ -114,6 +116,7 @@ impl PodTask {
         let (probe_ended, ended_probes) = mpsc::unbounded_channel();
         let excess = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
         PodTask {
+            tokens: PodTokens::start(&host, &uid, pod.clone(), wake.clone()),
             cluster: host.cluster.clone(),
             changes: host.cluster.store.subscribe(),
             follows_all_images: false,
@@ -409,6 +412,7 @@ impl PodTask {
         let unready =
             |error: &dyn std::fmt::Display| problem(Reason::CreateContainerConfigError, error.to_string());
         self.load_data_keys(pod).await.map_err(|error| unready(&error))?;
+        self.tokens.settled().await;
         let spec = self
             .with_context(pod, |context| spec::container(pod, container, attempt, image, context))
             .map_err(|error| unready(&error))?;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use api::network::ClusterNetwork;
 use api::typed::{
     Container, DnsPolicy, EphemeralContainer, List, Pod, PodSecurityContext, QosClass, ResourceRequirements,
-    SeccompType, SecurityContext, TerminationMessagePolicy,
+    SeccompType, SecurityContext, ServiceAccountTokenProjection, TerminationMessagePolicy,
 };
 use api::{Object, containers};
 use images::Digest;
@@ -29,14 +29,21 @@ pub enum SpecError {
     Missing { kind: &'static str, name: String },
     #[error("{kind} \"{name}\" has no key \"{key}\"")]
     NoKey { kind: &'static str, name: String, key: String },
+    #[error("cannot get a service account token: {0}")]
+    Token(String),
     #[error("{what} is not supported in this release")]
     Unsupported { what: String },
 }
+
+/// Returns a projected token, `None` to leave its file out, or why it is unavailable.
+type TokenLookup<'a> =
+    dyn Fn(ServiceAccountTokenProjection<'_>) -> Result<Option<String>, String> + Sync + 'a;
 
 /// What a pod's containers may look up.
 pub struct PodContext<'a> {
     pub config_map: &'a (dyn Fn(&str) -> Option<Object> + Sync),
     pub secret: &'a (dyn Fn(&str) -> Option<Object> + Sync),
+    pub token: &'a TokenLookup<'a>,
     /// The services of a namespace.
     pub services: &'a (dyn Fn(&str) -> Vec<Object> + Sync),
     pub pod_ip: &'a str,

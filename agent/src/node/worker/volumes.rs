@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::Object;
 use api::typed::{
     ConfigMap, Container, HostPathType, KeyToPath, List, MountPropagation, Pod, Secret, StorageMedium,
     Volume, VolumeProjection,
 };
+use api::{Object, service_accounts};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use runtime::ids::VolumeName;
@@ -88,7 +88,14 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
         };
         return Ok(MountSource::HostPath { path: host.path().into(), kind });
     }
-    let files = files(volume, pod, context)?.ok_or_else(|| unsupported("a volume of type", volume.json()))?;
+    let files = match files(volume, pod, context) {
+        // Most containers never read the token that they did not ask for. It appears once it is issued.
+        Err(SpecError::Token(_)) if service_accounts::is_automounted(volume) => {
+            files(volume, pod, &PodContext { token: &|_| Ok(None), ..*context })
+        }
+        found => found,
+    };
+    let files = files?.ok_or_else(|| unsupported("a volume of type", volume.json()))?;
     Ok(MountSource::Files { name, files, memory: holds_secrets(volume) })
 }
 
@@ -100,7 +107,8 @@ fn unsupported(what: &str, document: &Value) -> SpecError {
 
 /// Such a volume is kept in memory, so that no secret is written to disk.
 fn holds_secrets(volume: Volume<'_>) -> bool {
-    references::sources(volume).any(|source| source.secret().exists())
+    references::sources(volume)
+        .any(|source| source.secret().exists() || source.service_account_token().exists())
 }
 
 /// The files of a volume that is generated from other objects or from the pod; `None` for other volumes.
@@ -136,6 +144,14 @@ fn project(
             DataKind::Secret => (context.secret)(reference.name).map(|found| secret_data(&found)),
         };
         return select(reference, or_missing(data, reference)?, items, default_mode).map(Some);
+    }
+    let projection = source.service_account_token();
+    if projection.exists() {
+        let token = (context.token)(projection).map_err(SpecError::Token)?;
+        let file = |token: String| {
+            (projection.path().into(), VolumeFile { bytes: token.into(), mode: default_mode })
+        };
+        return Ok(Some(token.map(file).into_iter().collect()));
     }
     // No trust bundles exist, so an optional one is empty.
     if source.cluster_trust_bundle().optional() == Some(true) {
@@ -233,6 +249,7 @@ mod tests {
         read(&PodContext {
             config_map: &config,
             secret: &|name| (name == "s").then(|| Object(json!({"data": {"p": "aHVudGVyMg=="}}))),
+            token: &|_| Err("no voter".into()),
             services: &|_| Vec::new(),
             pod_ip: "10.42.0.2",
             host_ip: "10.0.0.1",
@@ -277,6 +294,20 @@ mod tests {
         let found = files_of(json!({"projected": {"sources": sources}})).unwrap().unwrap();
         assert_eq!(found["labels"].bytes, b"a=\"1\"\nb=\"2\"");
         assert_eq!(found.len(), 3);
+    }
+
+    #[test]
+    fn only_an_automounted_volume_does_without_its_token() {
+        let sources = json!([{"serviceAccountToken": {"path": "token"}}, {"configMap": {"name": "c"}}]);
+        let source_of = |name: &str| {
+            let volume = json!({"name": name, "projected": {"sources": sources}});
+            context(|context| source(Volume::new(&volume), &Object(json!({})), context))
+        };
+        assert_eq!(source_of("own"), Err(SpecError::Token("no voter".into())));
+        let automounted = source_of("kube-api-access-x");
+        assert!(
+            matches!(automounted, Ok(MountSource::Files { files, memory: true, .. }) if files.len() == 2)
+        );
     }
 
     #[test]

@@ -5,10 +5,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use api::errors::ApiError;
 use api::typed::{ConfigMap, Image, Pod, Secret, Service};
-use api::{Object, keys};
+use api::{Object, keys, service_accounts};
 use raft_store::version;
 use runtime::ids::ContainerName;
 use runtime::state::{ContainerStatus, PodState};
+use serde_json::json;
 use tracing::warn;
 
 use super::PodTask;
@@ -45,7 +46,13 @@ impl PodTask {
     pub(super) fn with_context<T>(&self, pod: &Object, read: impl FnOnce(&PodContext<'_>) -> T) -> T {
         let view = self.cluster.store.view();
         let entry = |kind, name: &str| view.get(keys::object(kind, pod.namespace(), name).as_bytes());
-        let config_map = |name: &str| decode_object(entry(ConfigMap::KIND, name)?).ok();
+        let config_map = |name: &str| match entry(ConfigMap::KIND, name) {
+            // A pod can be a moment ahead of the controller that creates it.
+            None if name == service_accounts::ROOT_CA => {
+                Some(Object(json!({"data": {"ca.crt": self.cluster.identity.ca_certificate}})))
+            }
+            found => decode_object(found?).ok(),
+        };
         let secret = |name: &str| self.opener.read(entry(Secret::KIND, name)?).ok();
         let services = |namespace: &str| {
             let prefix = keys::prefix(Service::KIND, Some(namespace));
@@ -57,6 +64,7 @@ impl PodTask {
         read(&PodContext {
             config_map: &config_map,
             secret: &secret,
+            token: &|projection| self.tokens.get(projection).map(Some),
             services: &services,
             pod_ip: &if is_hosts { host_ip.clone() } else { own.unwrap_or_default() },
             host_ip: &host_ip,
@@ -90,12 +98,13 @@ impl PodTask {
         }
     }
 
-    /// Updates the files that running containers mount from ConfigMaps, Secrets and pod fields.
+    /// Updates the files that running containers mount from ConfigMaps, Secrets, tokens and pod fields.
     pub(super) async fn follow_files(&mut self, pod: &Object, state: Option<&PodState>) {
         let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
         if containers.is_empty() {
             return;
         }
+        self.tokens.save();
         if self.load_data_keys(pod).await.is_err() {
             self.needs_retry = !fields::has_ended(pod);
             return;

@@ -1,0 +1,41 @@
+//! Service account tokens (docs/service-accounts.md).
+//!
+//! Any voter signs them ([`issue`]), and every node verifies them against its own copy of the store ([`verify`]).
+//! Neither needs a leader or a quorum.
+
+pub(crate) mod claims;
+pub(crate) mod issue;
+pub(crate) mod verify;
+
+use std::sync::Arc;
+
+use crate::clock;
+use crate::store::Store;
+use verify::{Rejection, Verified, Verifier};
+
+/// Authenticates tokens.
+pub struct Tokens {
+    store: Store,
+    verifier: Verifier,
+}
+
+impl Tokens {
+    pub fn new(store: Store) -> Tokens {
+        Tokens { store, verifier: Verifier::default() }
+    }
+
+    /// Checks everything but the audience.
+    pub async fn verify(&self, token: &str) -> Result<Arc<Verified>, Rejection> {
+        match self.verifier.verify(token, &self.store.view(), clock::wall()) {
+            // The token may be newer than this node's state.
+            Err(Rejection::NoKey | Rejection::Gone(_)) => {
+                let view = self.store.linearizable().await.ok_or(Rejection::Unconfirmed)?;
+                self.verifier.verify(token, &view, clock::wall())
+            }
+            decided => decided,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

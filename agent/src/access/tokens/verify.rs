@@ -1,0 +1,248 @@
+//! Decides whether a token is valid in a given state of the store.
+//!
+//! This runs for every request. A signature is verified once, and an object is read again only after it has
+//! changed, so a known token costs a hash lookup and three key lookups.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use api::keys;
+use api::kinds::Kind;
+use api::typed::{Node, Pod, Secret, ServiceAccount};
+use jiff::Timestamp;
+use raft_store::{Entry, Revision, View};
+use serde::Deserialize;
+
+use super::claims::{self, Claims, ISSUER, Reference};
+use crate::access::User;
+use crate::keyring::token_key::PublicKey;
+use crate::keyring::{self, Ring};
+
+/// The tolerance for clocks that differ.
+const LEEWAY_S: i64 = 60;
+/// The cache holds at most twice this many tokens, of at most this length.
+const CACHED_TOKENS: usize = 2048;
+const CACHED_LENGTH: usize = 2048;
+
+/// Why a token is not accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Rejection {
+    #[error("this cluster has not issued any tokens")]
+    NoKey,
+    #[error("the token is malformed or was not signed by this cluster")]
+    Signature,
+    #[error("the token has expired")]
+    Expired,
+    #[error("the token's {0} has been deleted or replaced")]
+    Gone(&'static str),
+    #[error("the token is for another audience")]
+    Audience,
+    #[error(
+        "this node does not know the objects that the token refers to, and no leader confirmed its state; see 'skein cluster status'"
+    )]
+    Unconfirmed,
+}
+
+/// A token with a valid signature.
+#[derive(Debug)]
+pub struct Verified {
+    pub user: User,
+    pub audiences: Vec<String>,
+    /// `nbf` is not checked: it is always the time of issue, so it could only reject tokens because of a wrong clock.
+    expires_s: i64,
+    bindings: Vec<Binding>,
+}
+
+/// An object without which a token is invalid.
+#[derive(Debug)]
+struct Binding {
+    kind: &'static str,
+    key: String,
+    identity: Identity,
+    /// The revision that was read last, and until when it keeps the token valid.
+    read: Mutex<Option<(Revision, i64)>>,
+}
+
+#[derive(Debug)]
+enum Identity {
+    Uid(String),
+    /// The object is a Secret that holds the token with this digest.
+    Digest(String),
+}
+
+/// The only fields of a stored object that are decoded.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Stored {
+    metadata: Metadata,
+    token_digest: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    uid: String,
+    deletion_timestamp: Option<String>,
+}
+
+impl Binding {
+    fn new(kind: &'static Kind, namespace: &str, name: &str, identity: Identity) -> Binding {
+        Binding {
+            kind: kind.kind,
+            key: keys::object(kind, namespace, name),
+            identity,
+            read: Mutex::default(),
+        }
+    }
+
+    fn holds(&self, view: &View, now_s: i64) -> bool {
+        let Some(entry) = view.get(self.key.as_bytes()) else { return false };
+        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = read.filter(|(revision, _)| *revision == entry.mod_revision());
+        let (_, until_s) = *read
+            .insert(known.unwrap_or_else(|| (entry.mod_revision(), self.until_s(entry).unwrap_or(i64::MIN))));
+        now_s - LEEWAY_S <= until_s
+    }
+
+    /// `None` if this is another object. A finalizer does not keep a token valid past the grace period.
+    fn until_s(&self, entry: &Entry) -> Option<i64> {
+        let stored: Stored = serde_json::from_slice(entry.value()).ok()?;
+        let is_same = match &self.identity {
+            Identity::Uid(uid) => stored.metadata.uid == *uid,
+            Identity::Digest(digest) => stored.token_digest.as_ref() == Some(digest),
+        };
+        let deletion = stored.metadata.deletion_timestamp.and_then(|time| time.parse::<Timestamp>().ok());
+        is_same.then(|| deletion.map_or(i64::MAX, Timestamp::as_second))
+    }
+}
+
+impl Verified {
+    fn new(token: &str, claims: Claims) -> Verified {
+        let user = claims.user();
+        match claims {
+            Claims::Bound(claims) => {
+                let subject = *claims.subject;
+                let node = subject.node.filter(|_| subject.pod.is_none());
+                let objects = [
+                    (ServiceAccount::KIND, Some(subject.serviceaccount)),
+                    (Pod::KIND, subject.pod),
+                    (Secret::KIND, subject.secret),
+                    (Node::KIND, node),
+                ];
+                let bindings = objects.into_iter().filter_map(|(kind, object)| {
+                    let Reference { name, uid } = object?;
+                    Some(Binding::new(kind, &subject.namespace, &name, Identity::Uid(uid)))
+                });
+                Verified { user, audiences: claims.aud, expires_s: claims.exp, bindings: bindings.collect() }
+            }
+            Claims::Secret(own) => {
+                let digest = Identity::Digest(claims::digest(token));
+                let bindings = vec![
+                    Binding::new(
+                        ServiceAccount::KIND,
+                        &own.namespace,
+                        &own.account,
+                        Identity::Uid(own.account_uid),
+                    ),
+                    Binding::new(Secret::KIND, &own.namespace, &own.secret, digest),
+                ];
+                Verified { user, audiences: vec![ISSUER.into()], expires_s: i64::MAX, bindings }
+            }
+        }
+    }
+
+    pub fn is_for(&self, audience: &str) -> bool {
+        self.audiences.iter().any(|own| own == audience)
+    }
+}
+
+/// Verifies tokens, and remembers those with a valid signature.
+#[derive(Default)]
+pub struct Verifier(Mutex<Cache>);
+
+#[derive(Default)]
+struct Cache {
+    /// The keyring's revision when `key` was read.
+    revision: Option<Revision>,
+    key: Option<PublicKey>,
+    /// When `recent` is full, it replaces `older`. A token that is used moves back to `recent`.
+    recent: HashMap<String, Arc<Verified>>,
+    older: HashMap<String, Arc<Verified>>,
+}
+
+impl Cache {
+    fn follow(&mut self, view: &View) {
+        let revision = view.get(keyring::KEY.as_bytes()).map(Entry::mod_revision);
+        if std::mem::replace(&mut self.revision, revision) != revision {
+            let key = Ring::in_view(view).and_then(|ring| ring.token_key());
+            if key != self.key {
+                *self = Cache { revision, key, ..Cache::default() };
+            }
+        }
+    }
+
+    fn get(&mut self, token: &str) -> Option<Arc<Verified>> {
+        self.recent.get(token).cloned().or_else(|| {
+            let verified = self.older.remove(token)?;
+            self.insert(token, &verified);
+            Some(verified)
+        })
+    }
+
+    fn insert(&mut self, token: &str, verified: &Arc<Verified>) {
+        if self.recent.len() >= CACHED_TOKENS {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.insert(token.into(), verified.clone());
+    }
+}
+
+impl Verifier {
+    pub fn verify(&self, token: &str, view: &View, now: Timestamp) -> Result<Arc<Verified>, Rejection> {
+        let (verified, now_s) = (self.signed(token, view)?, now.as_second());
+        if now_s - LEEWAY_S > verified.expires_s {
+            return Err(Rejection::Expired);
+        }
+        let gone = verified.bindings.iter().find(|binding| !binding.holds(view, now_s));
+        gone.map(|binding| Rejection::Gone(binding.kind)).map_or(Ok(verified), Err)
+    }
+
+    fn signed(&self, token: &str, view: &View) -> Result<Arc<Verified>, Rejection> {
+        let mut cache = self.cache();
+        cache.follow(view);
+        if let Some(verified) = cache.get(token) {
+            return Ok(verified);
+        }
+        let key = cache.key.clone().ok_or(Rejection::NoKey)?;
+        // Other requests do not wait for the signature check.
+        drop(cache);
+        let verified =
+            Arc::new(Verified::new(token, Claims::verified(token, &key).ok_or(Rejection::Signature)?));
+        let mut cache = self.cache();
+        if token.len() <= CACHED_LENGTH && cache.key == Some(key) {
+            cache.insert(token, &verified);
+        }
+        Ok(verified)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_is_bounded_and_keeps_the_tokens_in_use() {
+        let (user, mut cache) = (User::default(), Cache::default());
+        let verified = Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
+        cache.insert("used", &verified);
+        for number in 0..5 * CACHED_TOKENS {
+            cache.insert(&number.to_string(), &verified);
+            assert!(cache.get("used").is_some());
+        }
+        assert!(cache.recent.len() + cache.older.len() <= 2 * CACHED_TOKENS && cache.get("0").is_none());
+    }
+}

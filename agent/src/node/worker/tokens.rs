@@ -1,0 +1,258 @@
+//! Obtains and refreshes the tokens of one pod's projected volumes.
+//!
+//! This runs next to the pod's task, so that it neither delays a start nor holds up probes. A token that cannot be
+//! refreshed stays in use. Tokens are saved in the runtime directory for the next agent, and never on disk.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::service_accounts::{self, DEFAULT_LIFETIME_S};
+use api::typed::{Pod, ServiceAccount, ServiceAccountTokenProjection};
+use api::{Object, keys};
+use images::files;
+use raft_store::View;
+use runtime::ids::PodUid;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+
+use super::fields::{has_ended, non_empty};
+use crate::access::tokens::claims::{ISSUER, Reference};
+use crate::access::tokens::issue::{self, BoundKind, TokenSpec};
+use crate::clock;
+use crate::events::Report;
+use crate::keyring::data_keys::KeyAccess;
+use crate::store::shared_object;
+
+/// How long a container waits for a token that cannot be issued. Its account may be a moment behind it.
+const START_WAIT_MS: u64 = 2_000;
+/// The bounds of the delay after a failure. The longer one also limits the effect of a jump of the clock.
+const MIN_DELAY: Duration = Duration::from_millis(100);
+const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The age at which even a long-lived token is refreshed.
+const MAX_AGE_S: i64 = 86_400;
+
+/// What distinguishes the tokens of one pod.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Wanted {
+    audience: String,
+    lifetime_s: i64,
+}
+
+impl Wanted {
+    fn of(projection: ServiceAccountTokenProjection<'_>) -> Wanted {
+        let audience = non_empty(projection.audience()).unwrap_or(ISSUER).into();
+        Wanted { audience, lifetime_s: projection.expiration_seconds().unwrap_or(DEFAULT_LIFETIME_S) }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Held {
+    wanted: Wanted,
+    token: String,
+    account_uid: String,
+    /// By this node's clock.
+    issued_s: i64,
+}
+
+impl Held {
+    /// A token is refreshed after 80 % of its lifetime, or when its account is recreated or the clock is set back.
+    fn is_fresh(&self, account_uid: &str, now_s: i64) -> bool {
+        let max_age_s = (self.wanted.lifetime_s / 5 * 4).min(MAX_AGE_S);
+        self.account_uid == account_uid && (0..max_age_s).contains(&(now_s - self.issued_s))
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+struct State {
+    held: Vec<Held>,
+    /// Why a token could not be issued.
+    failure: Option<String>,
+    /// Containers need not wait any longer.
+    is_settled: bool,
+}
+
+/// The pod task's handle on the tokens. Dropping it stops their refresh.
+pub struct PodTokens {
+    state: watch::Receiver<State>,
+    path: PathBuf,
+    saved: Vec<Held>,
+    task: JoinHandle<()>,
+}
+
+impl PodTokens {
+    /// `wake` is notified when a token changes.
+    pub fn start(
+        host: &super::PodHost,
+        uid: &PodUid,
+        pod: watch::Receiver<Option<Object>>,
+        wake: Arc<Notify>,
+    ) -> PodTokens {
+        let path = host.runtime.document_path(uid).with_file_name("tokens.json");
+        let saved: Vec<Held> = std::fs::read(&path)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
+        let (sender, state) = watch::channel(State { held: saved.clone(), ..State::default() });
+        let task = clock::spawn(keep_fresh(host.objects.keys.clone(), pod, sender, wake));
+        PodTokens { state, path, saved, task }
+    }
+
+    /// Waits until every token exists, or could not be issued for a while.
+    pub async fn settled(&mut self) {
+        let _ = self.state.wait_for(|state| state.is_settled).await;
+    }
+
+    pub fn get(&self, projection: ServiceAccountTokenProjection<'_>) -> Result<String, String> {
+        let (state, wanted) = (self.state.borrow(), Wanted::of(projection));
+        let token = state.held.iter().find(|held| held.wanted == wanted).map(|held| held.token.clone());
+        token.ok_or_else(|| state.failure.clone().unwrap_or_else(|| "it has not been issued".into()))
+    }
+
+    /// Call it once the pod has a sandbox. After a failure, the next agent requests new tokens.
+    pub fn save(&mut self) {
+        let state = self.state.borrow();
+        if state.held != self.saved && files::write_json(&self.path, &state.held).is_ok() {
+            self.saved.clone_from(&state.held);
+        }
+    }
+}
+
+impl Drop for PodTokens {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The tokens that a pod's volumes need.
+fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<Wanted> {
+    // Admission could not know the wish of an account that did not exist yet.
+    let created = |object: &Object| object.meta().creation_timestamp().timestamp();
+    let is_declined = account.is_some_and(|account| created(account) >= created(pod))
+        && !service_accounts::automounts(pod, account);
+    let volumes = Pod::of(pod).spec().volumes();
+    let volumes = volumes.filter(|volume| !(is_declined && service_accounts::is_automounted(*volume)));
+    let sources = volumes.flat_map(|volume| volume.projected().sources());
+    sources.map(|source| source.service_account_token()).filter(|one| one.exists()).map(Wanted::of).collect()
+}
+
+/// Returns at once for a pod without tokens.
+async fn keep_fresh(
+    keyring: KeyAccess,
+    mut pods: watch::Receiver<Option<Object>>,
+    sender: watch::Sender<State>,
+    wake: Arc<Notify>,
+) {
+    let (mut changes, began) = (keyring.cluster.store.subscribe(), clock::millis());
+    let (mut delay, mut reported) = (MIN_DELAY, None);
+    loop {
+        let current = pods.borrow_and_update().clone();
+        let Some(pod) = current.filter(|pod| !has_ended(pod)) else {
+            // A recovery from quorum loss can bring the pod back.
+            sender.send_modify(|state| state.is_settled = true);
+            if pods.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        if wanted(&pod, None).is_empty() {
+            return;
+        }
+        let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::name_of(&pod));
+        changes.set_keys([key.clone()]);
+        let (view, mut state) = (changes.view(), sender.borrow().clone());
+        let account = view.get(key.as_bytes()).and_then(shared_object);
+        let has_all = refresh(&keyring, &view, &pod, account.as_deref(), &mut state).await;
+        let is_overdue = clock::millis() - began >= START_WAIT_MS;
+        state.is_settled |= has_all || is_overdue;
+        if is_overdue && state.failure != reported && !pod.is_deleting() {
+            reported.clone_from(&state.failure);
+            if let Some(why) = &reported {
+                let message = format!("Cannot get a service account token: {why}");
+                Report::warning(Pod::KIND, &pod, "TokenUnavailable", &message).send_later(&keyring.cluster);
+            }
+        }
+        delay = match state.failure {
+            Some(_) if is_overdue => (delay * 2).min(MAX_DELAY),
+            _ => MIN_DELAY,
+        };
+        let wait = if state.failure.is_some() { delay } else { MAX_DELAY };
+        if sender.send_replace(state).held != sender.borrow().held {
+            wake.notify_one();
+        }
+        if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Requests the tokens that are missing or old. Returns whether all exist.
+async fn refresh(
+    keyring: &KeyAccess,
+    view: &View,
+    pod: &Object,
+    account: Option<&Object>,
+    state: &mut State,
+) -> bool {
+    let (account_uid, all) = (account.map_or("", Object::uid), wanted(pod, account));
+    state.failure = None;
+    // A token that the pod already has is kept fresh in any case.
+    let needed: BTreeSet<Wanted> =
+        state.held.iter().map(|held| held.wanted.clone()).chain(all.clone()).collect();
+    for wanted in needed {
+        let now_s = clock::wall().as_second();
+        if state.held.iter().any(|held| held.wanted == wanted && held.is_fresh(account_uid, now_s)) {
+            continue;
+        }
+        let spec = TokenSpec {
+            namespace: pod.namespace().into(),
+            account: service_accounts::name_of(pod).into(),
+            audiences: vec![wanted.audience.clone()],
+            lifetime_s: wanted.lifetime_s,
+            bound_to: Some((BoundKind::Pod, Reference { name: pod.name().into(), uid: pod.uid().into() })),
+        };
+        match issue::issue(keyring, view, &spec).await {
+            Ok(token) => {
+                state.held.retain(|held| held.wanted != wanted);
+                state.held.push(Held { wanted, token, account_uid: account_uid.into(), issued_s: now_s });
+            }
+            Err(error) => {
+                state.failure = Some(error.to_string());
+                break;
+            }
+        }
+    }
+    all.iter().all(|wanted| state.held.iter().any(|held| held.wanted == *wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_token_is_refreshed_before_it_expires() {
+        let is_fresh = |lifetime_s, account: &str, now_s| {
+            let wanted = Wanted { audience: String::new(), lifetime_s };
+            Held { wanted, token: String::new(), account_uid: "a".into(), issued_s: 0 }
+                .is_fresh(account, now_s)
+        };
+        assert!(is_fresh(600, "a", 479) && !is_fresh(600, "a", 480) && !is_fresh(600, "a", -1));
+        assert!(!is_fresh(600, "b", 1) && !is_fresh(1 << 32, "a", MAX_AGE_S));
+        assert!(480 + MAX_DELAY.as_secs() < 600, "the shortest token is checked in time");
+    }
+
+    #[test]
+    fn an_account_that_is_created_after_its_pod_can_still_decline_the_token() {
+        let metadata = |second: u32| json!({"creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
+        let mut pod = Object(json!({"metadata": metadata(1), "spec": {"containers": [{"name": "c"}]}}));
+        service_accounts::admit(&mut pod, None, 0);
+        for (created, automounts, count) in [(2, true, 1), (2, false, 0), (0, false, 1)] {
+            let account = json!({"metadata": metadata(created), "automountServiceAccountToken": automounts});
+            assert_eq!(wanted(&pod, Some(&Object(account))).len(), count);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Secrets of the type `kubernetes.io/service-account-token`: who may write one, and the leader's task that fills
+//! them and deletes them with their account.
+//!
+//! A Secret that holds a token from elsewhere is never changed or deleted.
+
+use std::collections::BTreeMap;
+
+use api::errors::ApiError;
+use api::service_accounts::{NAME_ANNOTATION, SECRET_TYPE, UID_ANNOTATION};
+use api::typed::{Secret, ServiceAccount};
+use api::{Object, keys};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use raft_store::{Entry, Revision, View, version};
+use tracing::debug;
+
+use super::delete::DeleteOptions;
+use super::secret::{is_token_secret, token};
+use super::{Objects, Target, write_error};
+use crate::access::tokens::claims::Claims;
+use crate::access::tokens::issue;
+use crate::access::{Attributes, Caller};
+use crate::keyring::token_key::PublicKey;
+use crate::keyring::{self, Ring};
+use crate::store::object_cache::{Key, ObjectCache};
+use crate::store::{TransactionBuilder, decode_object};
+use crate::timing;
+
+/// Naming an account in such a Secret requests a token for it, and so needs the same permission.
+pub(super) fn guard(caller: &Caller, old: Option<&Object>, new: &Object) -> Result<(), ApiError> {
+    let account = new.annotation(NAME_ANNOTATION);
+    if !is_token_secret(new) || old.is_some_and(|old| old.annotation(NAME_ANNOTATION) == account) {
+        return Ok(());
+    }
+    let account = account.unwrap_or_default();
+    let wanted = Attributes::resource("create", "", "serviceaccounts/token").named(new.namespace(), account);
+    caller.may(&wanted).then_some(()).ok_or_else(|| ApiError::Denied {
+        resource: Secret::KIND.resource(),
+        name: new.name().into(),
+        why: format!(
+            "a Secret of the type {SECRET_TYPE} requires permission to create serviceaccounts/token for {account:?}"
+        ),
+    })
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    Keep,
+    /// Add a token and the other entries.
+    Issue,
+    /// Update the other entries.
+    Complete,
+    Delete,
+}
+
+/// `account` is the one that the Secret names.
+fn decide(secret: &Object, account: Option<&Object>, key: &PublicKey) -> Action {
+    let expected = secret.annotation(UID_ANNOTATION).filter(|uid| !uid.is_empty());
+    let uid = account.map(Object::uid).filter(|uid| expected.is_none_or(|expected| expected == *uid));
+    match token(secret).map(|token| Claims::verified(&token, key)) {
+        _ if secret.is_deleting() => Action::Keep,
+        None if uid.is_some() => Action::Issue,
+        Some(Some(Claims::Secret(own)))
+            if (own.namespace.as_str(), own.secret.as_str()) == (secret.namespace(), secret.name()) =>
+        {
+            if uid == Some(own.account_uid.as_str()) { Action::Complete } else { Action::Delete }
+        }
+        _ => Action::Keep,
+    }
+}
+
+/// Runs until the store stops.
+pub async fn run(objects: Objects) {
+    let mut leadership = objects.store.leadership();
+    while leadership.wait_for(|now| now.epoch.is_some()).await.is_ok() {
+        tokio::select! {
+            () = lead(&objects) => return,
+            _ = leadership.wait_for(|now| now.epoch.is_none()) => {}
+        }
+    }
+}
+
+/// What a Secret was reconciled with.
+struct Reconciled {
+    account_key: String,
+    account_revision: Option<Revision>,
+}
+
+async fn lead(objects: &Objects) {
+    let kinds = [Secret::KIND, ServiceAccount::KIND];
+    let mut changes = objects.store.subscribe().kinds(&kinds).key(keyring::KEY).membership();
+    let mut secrets = ObjectCache::of(Secret::KIND, |secret| {
+        secret.resource_version().filter(|_| is_token_secret(secret)).map(String::from)
+    });
+    let mut done: BTreeMap<Key, Reconciled> = BTreeMap::new();
+    loop {
+        let (view, mut has_failed) = (changes.view(), false);
+        secrets.follow(&view, |key, _, _| drop(done.remove(key)));
+        done.retain(|_, seen| revision(&view, &seen.account_key) == seen.account_revision);
+        for (key, _) in secrets.entries().filter(|_| view.version() >= version::ACCESS_CONTROL) {
+            let Some(entry) = view.get(key).filter(|_| !done.contains_key(key)) else { continue };
+            match reconcile(objects, &view, entry).await {
+                Ok(seen) => drop(done.insert(key.clone(), seen)),
+                Err(error) => {
+                    debug!(key = %String::from_utf8_lossy(key), %error, "cannot reconcile a token Secret");
+                    has_failed = true;
+                }
+            }
+        }
+        if has_failed {
+            let _ = tokio::time::timeout(timing::REQUEST_DEADLINE, changes.changed()).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn revision(view: &View, key: &str) -> Option<Revision> {
+    view.get(key.as_bytes()).map(Entry::mod_revision)
+}
+
+async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reconciled, ApiError> {
+    let no_key = || ApiError::Unavailable("the keyring has no signing key yet".into());
+    let ring = Ring::in_view(view).ok_or_else(no_key)?;
+    let opener = objects.opener(Secret::KIND).await?;
+    let secret = opener.read(entry)?;
+    let target = Target { kind: Secret::KIND, namespace: secret.namespace(), name: secret.name() };
+    let name = secret.annotation(NAME_ANNOTATION).unwrap_or_default();
+    let account_key = keys::object(ServiceAccount::KIND, target.namespace, name);
+    let account = view.get(account_key.as_bytes()).map(decode_object).transpose()?;
+    match (decide(&secret, account.as_ref(), &ring.token_key().ok_or_else(no_key)?), account) {
+        (Action::Delete, _) => {
+            let resource_version = secret.resource_version().map(String::from);
+            objects.delete(target, &DeleteOptions { resource_version, ..DeleteOptions::default() }).await?;
+        }
+        (action @ (Action::Issue | Action::Complete), Some(account)) => {
+            let mut filled = secret.clone();
+            filled.set_annotation(UID_ANNOTATION, account.uid());
+            let mut set =
+                |key, text: &str| Secret::edit(&mut filled).data().key(key).set(&STANDARD.encode(text));
+            set("ca.crt", &objects.keys.cluster.identity.ca_certificate);
+            set("namespace", target.namespace);
+            if action == Action::Issue {
+                set("token", &issue::sign(&objects.keys, &ring, &Claims::of_secret(target.name, &account))?);
+            }
+            if filled != secret {
+                let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
+                let plan = plan.put(&target.key(), opener.seal(&filled.without_resource_version()));
+                objects.store.transact(plan.build(), None).await.map_err(write_error)?;
+            }
+        }
+        _ => {}
+    }
+    Ok(Reconciled { account_revision: revision(view, &account_key), account_key })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::identity::pki;
+    use crate::keyring::token_key::TokenKey;
+
+    #[test]
+    fn only_a_token_of_this_cluster_is_completed_or_deleted() {
+        let [key, foreign] = [(); 2].map(|()| TokenKey::from_pem(&pki::new_key().unwrap()).unwrap());
+        let account = |uid: &str| Object(json!({"metadata": {"namespace": "n", "name": "a", "uid": uid}}));
+        let signed = |key, secret| Claims::of_secret(secret, &account("1")).sign(key).unwrap();
+        for (token, annotated, current, expected) in [
+            (String::new(), "", Some("1"), Action::Issue),
+            (String::new(), "1", Some("1"), Action::Issue),
+            (String::new(), "2", Some("1"), Action::Keep),
+            (String::new(), "1", None, Action::Keep),
+            (signed(&key, "s"), "1", Some("1"), Action::Complete),
+            (signed(&key, "s"), "1", None, Action::Delete),
+            (signed(&key, "s"), "2", Some("2"), Action::Delete),
+            (signed(&key, "other"), "1", None, Action::Keep),
+            (signed(&foreign, "s"), "1", None, Action::Keep),
+        ] {
+            let metadata = json!({"namespace": "n", "name": "s", "annotations": {UID_ANNOTATION: annotated}});
+            let data = json!({"token": STANDARD.encode(token)});
+            let secret =
+                Object(json!({"kind": "Secret", "type": SECRET_TYPE, "metadata": metadata, "data": data}));
+            let found = decide(&secret, current.map(account).as_ref(), &key.public());
+            assert_eq!(found, expected, "{annotated:?} {current:?}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Service account tokens in HTTP: bearer authentication, TokenRequest, TokenReview and issuer discovery.
+
+use api::document::Document;
+use api::errors::ApiError;
+use api::kinds::{Kind, TOKEN_REQUEST};
+use api::service_accounts::DEFAULT_LIFETIME_S;
+use api::typed::{BoundObjectReference, TokenRequest, TokenReview};
+use api::{Object, duration};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use hyper::{Method, Request};
+use jiff::SignedDuration;
+use serde_json::json;
+
+use super::http::{self, Answer, Reply};
+use super::path::{Query, Resource};
+use super::resources;
+use crate::access::tokens::Tokens;
+use crate::access::tokens::claims::{Claims, ISSUER, Reference};
+use crate::access::tokens::issue::{self, BoundKind, TokenSpec};
+use crate::access::tokens::verify::Rejection;
+use crate::access::{AUTHENTICATED, User};
+use crate::clock;
+use crate::keyring::Ring;
+use crate::keyring::token_key::ALGORITHM;
+use crate::objects::{self, FieldValidation, Freshness, Objects};
+
+/// Browsers cannot set headers on a WebSocket, so they append the token to this subprotocol, in base64.
+const SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// The user of the connection if there is one, and otherwise that of the bearer token. Removes the token from the
+/// request, so that a proxy does not pass it on.
+pub async fn authenticate(
+    tokens: &Tokens,
+    presented: Option<User>,
+    headers: &mut HeaderMap,
+) -> Result<User, ApiError> {
+    let (header, subprotocol) = (headers.remove(AUTHORIZATION), take_subprotocol(headers));
+    if let Some(user) = presented {
+        return Ok(user);
+    }
+    let token = header.as_ref().and_then(bearer).or(subprotocol.as_deref()).ok_or(ApiError::Unauthorized)?;
+    match tokens.verify(token).await {
+        Ok(verified) if verified.is_for(ISSUER) => Ok(verified.user.clone()),
+        Err(error @ Rejection::Unconfirmed) => Err(ApiError::Unavailable(error.to_string())),
+        _ => Err(ApiError::Unauthorized),
+    }
+}
+
+fn bearer(header: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = str::from_utf8(header.as_bytes()).ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}
+
+/// Whether a WebSocket request carries a token, valid or not.
+pub fn is_in_subprotocol(headers: &HeaderMap) -> bool {
+    subprotocols(headers).any(|name| name.starts_with(SUBPROTOCOL))
+}
+
+fn take_subprotocol(headers: &mut HeaderMap) -> Option<String> {
+    let encoded = subprotocols(headers).find_map(|name| name.strip_prefix(SUBPROTOCOL))?;
+    let token = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let others: Vec<&str> = subprotocols(headers).filter(|name| !name.starts_with(SUBPROTOCOL)).collect();
+    match HeaderValue::from_str(&others.join(", ")).ok().filter(|others| !others.is_empty()) {
+        Some(others) => headers.insert(SEC_WEBSOCKET_PROTOCOL, others),
+        None => headers.remove(SEC_WEBSOCKET_PROTOCOL),
+    };
+    token
+}
+
+async fn read(
+    kind: &Kind,
+    validation: FieldValidation,
+    request: Request<Incoming>,
+) -> Result<(Object, Vec<String>), ApiError> {
+    let media = http::content_type(&request);
+    objects::decoded(kind, Document::from_body(&media, &http::body(request).await?)?, validation)
+}
+
+/// Answers a TokenRequest, the `token` subresource of a service account.
+pub async fn request(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
+    let options = resources::options(resource, &Query::parse(request.uri().query()))?;
+    let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
+    let spec = token_spec(resource, &body)?;
+    let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::wall());
+    let token = match options.dry_run {
+        true => spec.claims(&view, now, String::new()).map(|_| String::new())?,
+        false => issue::issue(&objects.keys, &view, &spec).await?,
+    };
+    if let Some(caller) = &objects.caller
+        && let Some(id) = Claims::unverified(&token).and_then(|claims| claims.credential_id())
+    {
+        caller.notes().annotations.insert("authentication.kubernetes.io/issued-credential-id".into(), id);
+    }
+    let mut edit = TokenRequest::edit(&mut body);
+    edit.metadata().name().set(&spec.account);
+    edit.metadata().namespace().set(&spec.namespace);
+    edit.metadata().creation_timestamp().set(&duration::rfc3339(now));
+    edit.spec().audiences().set_json(spec.audiences);
+    edit.spec().expiration_seconds().set(spec.lifetime_s);
+    let expires = duration::rfc3339(now + SignedDuration::from_secs(spec.lifetime_s));
+    body.set(&["status"], json!({"token": token, "expirationTimestamp": expires}));
+    Ok(http::with_warnings(http::json(201, &body.0), &warnings))
+}
+
+fn token_spec(resource: &Resource, body: &Object) -> Result<TokenSpec, ApiError> {
+    let target = resources::target(resource, resource.name.as_deref().unwrap_or_default());
+    let differs = |given: &str, path: &str| !given.is_empty() && given != path;
+    if differs(body.name(), target.name) || differs(body.namespace(), target.namespace) {
+        let why = "the name and namespace of a TokenRequest must be those of its service account";
+        return Err(ApiError::BadRequest(why.into()));
+    }
+    let spec = TokenRequest::of(body).spec();
+    Ok(TokenSpec {
+        namespace: target.namespace.into(),
+        account: target.name.into(),
+        audiences: or_api(spec.audiences()),
+        lifetime_s: spec.expiration_seconds().unwrap_or(DEFAULT_LIFETIME_S),
+        bound_to: Some(spec.bound_object_ref()).filter(|object| object.exists()).map(bound_to).transpose()?,
+    })
+}
+
+fn bound_to(object: BoundObjectReference<'_>) -> Result<(BoundKind, Reference), ApiError> {
+    let mut kinds = [BoundKind::Pod, BoundKind::Secret, BoundKind::Node].into_iter();
+    match kinds.find(|kind| kind.kind().kind == object.kind() && !object.api_version().contains('/')) {
+        Some(kind) => Ok((kind, Reference { name: object.name().into(), uid: object.uid().into() })),
+        None => Err(ApiError::BadRequest(format!(
+            "cannot bind a token to a {:?} of {:?}: use a Pod, Secret or Node of \"v1\"",
+            object.kind(),
+            object.api_version()
+        ))),
+    }
+}
+
+/// The given audiences, or the API's if there are none.
+fn or_api<'a>(audiences: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let audiences: Vec<String> = audiences.map(String::from).collect();
+    if audiences.is_empty() { vec![ISSUER.into()] } else { audiences }
+}
+
+/// Answers a TokenReview.
+pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) -> Reply {
+    if request.method() != Method::POST {
+        return http::refuse(request, ApiError::MethodNotAllowed).await;
+    }
+    let (mut review, _) = read(kind, FieldValidation::Ignore, request).await?;
+    let spec = TokenReview::of(&review).spec();
+    if spec.token().is_empty() {
+        return Err(ApiError::BadRequest("a TokenReview requires spec.token".into()));
+    }
+    let accepted = tokens.verify(spec.token()).await.and_then(|verified| {
+        let mut audiences = or_api(spec.audiences());
+        audiences.retain(|audience| verified.is_for(audience));
+        (!audiences.is_empty()).then_some((verified, audiences)).ok_or(Rejection::Audience)
+    });
+    let status = match accepted {
+        Ok((verified, audiences)) => {
+            let user = verified.user.clone().with_group(AUTHENTICATED).info();
+            json!({"authenticated": true, "user": user, "audiences": audiences})
+        }
+        Err(error @ Rejection::Unconfirmed) => return Err(ApiError::Unavailable(error.to_string())),
+        Err(error) => json!({"user": {}, "error": error.to_string()}),
+    };
+    review.set(&["status"], status);
+    Ok(http::json(201, &review.0))
+}
+
+/// `/.well-known/openid-configuration`.
+pub fn issuer() -> Answer {
+    let document = json!({
+        "issuer": ISSUER, "jwks_uri": format!("{ISSUER}/openid/v1/jwks"), "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": [ALGORITHM],
+    });
+    http::json(200, &document)
+}
+
+/// `/openid/v1/jwks`.
+pub async fn keys(objects: &Objects) -> Reply {
+    let key = Ring::in_view(&objects.view(Freshness::Any).await?).and_then(|ring| ring.token_key());
+    let keys: Vec<_> = key.iter().map(|key| key.jwk()).collect();
+    Ok(http::text(200, "application/jwk-set+json", json!({"keys": keys}).to_string().into_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_taken_out_of_the_subprotocols() {
+        let mut headers = HeaderMap::new();
+        for value in [format!("v5.channel.k8s.io, {SUBPROTOCOL}YS5i"), "v4.channel.k8s.io".into()] {
+            headers.append(SEC_WEBSOCKET_PROTOCOL, value.parse().unwrap());
+        }
+        assert!(is_in_subprotocol(&headers));
+        assert_eq!(take_subprotocol(&mut headers).as_deref(), Some("a.b"));
+        assert_eq!(subprotocols(&headers).collect::<Vec<_>>(), ["v5.channel.k8s.io", "v4.channel.k8s.io"]);
+        assert_eq!(take_subprotocol(&mut headers), None);
+    }
+}

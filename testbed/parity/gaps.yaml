@@ -208,19 +208,6 @@
     access/admin#1 body.status.userInfo.extra: absent != {"authentication.kubernetes.io/credential-id": [*]}
     access/admin#1 body.metadata: absent != {"creationTimestamp": "<time>"}
 
-- reason: ServiceAccount tokens and their admission are not implemented, and bearer tokens are not checked.
-  differences: |
-    access/invalid-token#2 status: 200 != 401
-    access/service-account-token#1 status: 404 != 201
-    access/service-account-token#2 status: "not sent: *" != 403
-    defaults/pod* body.spec.serviceAccount*: absent != "default"
-    defaults/pod#1 body.spec.containers[a].volumeMounts: absent != [*kube-api-access-*]
-    defaults/pod#1 body.spec.volumes: absent != [*kube-api-access-*]
-    validation/pod-missing-service-account#1 status: 201 != 403
-    discovery/authentication#1 body.resources[tokenreviews]: absent != {*}
-    discovery/core#1 body.resources[serviceaccounts/token]: absent != {*}
-    discovery/aggregated#1 body.*.resources[serviceaccounts].subresources: absent != [*]
-
 - reason: Priorities, autoscalers and limit ranges are stored but have no effect.
   differences: |
     defaults/pod* body.spec.priority: absent != 0

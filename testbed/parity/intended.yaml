@@ -36,6 +36,14 @@
     validation/pod-several-mistakes#1 body.details.causes[metadata.name].message: "*" != "*"
     access/admin#2 body.status.reason: "administrators have full access" != absent
 
+- reason: A pod whose service account is missing is admitted with a warning, as it always was, and gets its token later.
+  differences: |
+    validation/pod-missing-service-account#1 status: 201 != 403
+
+- reason: Health checks ignore credentials, so that they cannot fail because of them.
+  differences: |
+    access/invalid-token#2 status: 200 != 401
+
 - reason: skein names the operation of a JSON patch that failed. kube-apiserver gives no details.
   differences: |
     patches/json-failed-test#2 body.details.*: * != absent

@@ -119,6 +119,8 @@ mod restart_without_quorum;
 mod rollouts;
 #[path = "cluster/secrets.rs"]
 mod secrets;
+#[path = "cluster/service_accounts.rs"]
+mod service_accounts;
 #[path = "cluster/services.rs"]
 mod services;
 #[path = "cluster/shared.rs"]

@@ -17,6 +17,7 @@ use testbed::Kind;
 use testbed::bench::store::ours;
 use testbed::bench::store::stream::Client;
 
+use crate::service_accounts::{request_token, status_with};
 use crate::world::World;
 
 fn names(value: &Value) -> BTreeSet<String> {
@@ -375,6 +376,7 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
     world.run(0, &["skein", "init"]);
     let text = world.run(0, &["skein", "cluster", "recovery-key"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
+    let token = request_token(&world, 0);
     let (bytes, old_ring, old) = backup(&world, 0);
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
     let words = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
@@ -391,6 +393,7 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
     assert_ne!(secrets.ca_key, before.ca_key, "the CA is the new cluster's own");
     assert_eq!(secrets.data_key(1), before.data_key(1));
     assert_eq!(secrets.generation(), 2);
+    assert_eq!(status_with(&world, 1, &token), 200, "tokens outlast a restore and a new data key");
 }
 
 #[test]
@@ -424,4 +427,5 @@ fn the_ca_key_in_the_file_of_an_older_agent_is_taken_over_into_the_keyring_and_t
     world.until("the CA signs as before", || {
         world.status(1).is_some_and(|status| status["leader"] == "host1")
     });
+    assert_eq!(status_with(&world, 0, &request_token(&world, 0)), 200, "the leader adds a token key");
 }

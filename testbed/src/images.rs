@@ -22,7 +22,7 @@ use archive::Image;
 use layer::{Entry, Layer};
 
 pub use mirror::MirrorError;
-pub use postgres::postgres;
+pub use postgres::{postgres, postgres_with_python};
 
 const SUITE: &str = "bookworm";
 const PACKAGES: &str = "nginx-light,redis-server";

@@ -5,6 +5,8 @@
 mod acme;
 #[path = "cluster/api.rs"]
 mod api;
+#[path = "cluster/api_client.rs"]
+mod api_client;
 #[path = "cluster/applications.rs"]
 mod applications;
 #[path = "cluster/builds.rs"]
@@ -93,12 +95,16 @@ mod ports;
 mod postgres;
 #[path = "cluster/probes.rs"]
 mod probes;
+#[path = "cluster/programs.rs"]
+mod programs;
 #[path = "cluster/published_addresses.rs"]
 mod published_addresses;
 #[path = "cluster/pulls.rs"]
 mod pulls;
 #[path = "cluster/pushes.rs"]
 mod pushes;
+#[path = "cluster/rbac.rs"]
+mod rbac;
 #[path = "cluster/readdressing.rs"]
 mod readdressing;
 #[path = "cluster/real_machines.rs"]

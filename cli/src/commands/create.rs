@@ -2,6 +2,7 @@
 //!
 //! The contents of ConfigMaps and Secrets are read in `data`.
 
+mod access;
 mod data;
 
 use std::path::PathBuf;
@@ -112,6 +113,37 @@ enum Resource {
     /// Create a Secret.
     #[command(subcommand)]
     Secret(Secret),
+    /// Create a ServiceAccount.
+    #[command(name = "serviceaccount", alias = "sa")]
+    ServiceAccount {
+        /// Name of the new resource.
+        name: String,
+        #[command(flatten)]
+        common: CommonOptions,
+    },
+    /// Grant a role within a namespace.
+    #[command(name = "rolebinding")]
+    RoleBinding {
+        /// ClusterRole to grant, such as view, edit or admin.
+        #[arg(long, required_unless_present = "role")]
+        clusterrole: Option<String>,
+        /// Role to grant.
+        #[arg(long, conflicts_with = "clusterrole")]
+        role: Option<String>,
+        #[command(flatten)]
+        binding: access::Binding,
+    },
+    /// Grant a ClusterRole in the whole cluster.
+    #[command(name = "clusterrolebinding")]
+    ClusterRoleBinding {
+        /// ClusterRole to grant, such as view or cluster-admin.
+        #[arg(long)]
+        clusterrole: String,
+        #[command(flatten)]
+        binding: access::Binding,
+    },
+    /// Print a new token for a service account.
+    Token(access::Token),
 }
 
 #[derive(Debug, Subcommand)]
@@ -196,6 +228,19 @@ impl Create {
             }
             Resource::ConfigMap { name, sources, common } => (common, sources.config_map(&name)?),
             Resource::Secret(secret) => secret.object()?,
+            Resource::ServiceAccount { name, common } => {
+                (common, json!({"kind": "ServiceAccount", "metadata": {"name": name}}))
+            }
+            Resource::RoleBinding { role: Some(role), binding, .. } => {
+                binding.object("RoleBinding", "Role", &role)
+            }
+            Resource::RoleBinding { clusterrole, binding, .. } => {
+                binding.object("RoleBinding", "ClusterRole", &clusterrole.unwrap_or_default())
+            }
+            Resource::ClusterRoleBinding { clusterrole, binding } => {
+                binding.object("ClusterRoleBinding", "ClusterRole", &clusterrole)
+            }
+            Resource::Token(token) => return token.run(client).await,
         };
         common.make(client, object).await
     }

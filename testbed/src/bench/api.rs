@@ -1,6 +1,7 @@
 //! Compares the Kubernetes API of three skein nodes with kube-apiserver on three etcd members. Both get the
 //! same requests from the same client, and any wrong response ends the benchmark with an error.
 
+mod access;
 mod client;
 mod peer;
 mod workload;
@@ -29,8 +30,9 @@ pub(super) const OPERATIONS: [(&str, Operation); 4] = [
     ("watch", Operation::WatchedCreate),
 ];
 const CLIENTS: [usize; 2] = [1, 16];
-const ROUNDS: usize = 3;
-const ROUND: Duration = Duration::from_secs(2);
+/// The number and length of rounds. A difference of a few percent needs more of them.
+const ROUNDS: (usize, Duration) = (3, Duration::from_secs(2));
+const ACCESS_ROUNDS: (usize, Duration) = (15, Duration::from_millis(400));
 /// The length of the unmeasured round before each row.
 const WARM_UP: Duration = Duration::from_millis(500);
 
@@ -56,26 +58,48 @@ impl<S: System + Sync> Server<'_, S> {
     }
 }
 
-/// Measures the named operations, or all of them. Numbers replace the default client counts.
+/// Measures the named operations, or all of them. Numbers replace the default client counts. With `access` as the
+/// first argument, the peer is skein itself, used by an administrator.
 pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
-    let (operations, client_counts) = parse(arguments)?;
-    let reference = peer::Peer::start(&directory.join("apiserver"))?;
-    let peer = Server { name: peer::NAME, store: &reference.etcd, endpoint: reference.endpoint.clone() };
+    let is_access = arguments.first().is_some_and(|first| first == "access");
+    let selection = parse(&arguments[usize::from(is_access)..])?;
     let settings = BedConfig::new("bench-api", 3, directory.join("api"));
     let cluster = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
     let ours = Server { name: "skein", store: &cluster, endpoint: leader_endpoint(&cluster)? };
     ours.request(workload::populate)?;
+    if is_access {
+        let account = Server { endpoint: ours.request(access::populate)?, ..ours };
+        return compare(
+            &account,
+            &Server { name: "administrator", ..ours },
+            selection,
+            ACCESS_ROUNDS,
+            directory,
+        );
+    }
+    let reference = peer::Peer::start(&directory.join("apiserver"))?;
+    let peer = Server { name: peer::NAME, store: &reference.etcd, endpoint: reference.endpoint.clone() };
     peer.request(workload::populate)?;
+    compare(&ours, &peer, selection, ROUNDS, directory)
+}
+
+fn compare(
+    ours: &Server<'_, Ours>,
+    peer: &Server<'_, impl System + Sync>,
+    (operations, client_counts): Selection,
+    (rounds, length): (usize, Duration),
+    directory: &Path,
+) -> Result<(), BenchError> {
     table::header(peer.name);
     for (name, operation) in operations {
         for &clients in &client_counts {
             ours.round(operation, clients, WARM_UP)?;
             peer.round(operation, clients, WARM_UP)?;
             let disk = operation.writes().then_some(directory);
-            table::Row { name, clients, rounds: ROUNDS, disk }.compare(
-                &|| ours.round(operation, clients, ROUND),
+            table::Row { name, clients, rounds, disk }.compare(
+                &|| ours.round(operation, clients, length),
                 peer.name,
-                Some(&|| peer.round(operation, clients, ROUND)),
+                Some(&|| peer.round(operation, clients, length)),
             )?;
         }
     }
@@ -101,7 +125,7 @@ fn leader_endpoint(cluster: &Ours) -> Result<Endpoint, BenchError> {
     let mut tls = rustls::ClientConfig::clone(&cluster.access.tls);
     tls.alpn_protocols = vec![client::ALPN.to_vec()];
     let address = SocketAddr::new(cluster.host(cluster.leader()?).address().into(), cluster.access.port);
-    Ok(Endpoint { address, tls: Arc::new(tls) })
+    Ok(Endpoint { address, tls: Arc::new(tls), authorization: None })
 }
 
 #[cfg(test)]

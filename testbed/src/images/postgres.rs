@@ -11,19 +11,30 @@ use super::{ImageError, SUITE, at, mirror, root};
 
 /// The image's archive in the cache, which is built first if it is missing.
 pub fn postgres(cache: &Path) -> Result<PathBuf, ImageError> {
-    let directory = cache.join("images").join(format!("postgres-{SUITE}"));
+    build(cache, "postgres", "docker.io/library/postgres:15", "postgresql-15")
+}
+
+/// The same with the Python libraries that Patroni needs, named `postgres-python:15`.
+pub fn postgres_with_python(cache: &Path) -> Result<PathBuf, ImageError> {
+    let packages =
+        "postgresql-15,python3-psycopg2,python3-urllib3,python3-yaml,python3-psutil,python3-dateutil";
+    build(cache, "postgres-python", "docker.io/library/postgres-python:15", packages)
+}
+
+fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Result<PathBuf, ImageError> {
+    let directory = cache.join("images").join(format!("{folder}-{SUITE}"));
     let (file, layer_file) = (directory.join("postgres.tar"), directory.join("root.layer"));
     if file.exists() {
         return Ok(file);
     }
     fs::create_dir_all(&directory).map_err(|e| at(&directory, e))?;
     let mirror = mirror::of_this_machine(SUITE)?;
-    let base = root::with_debian(&directory.join("root"), SUITE, "postgresql-15", &mirror, |root| {
+    let base = root::with_debian(&directory.join("root"), SUITE, packages, &mirror, |root| {
         let entries = layer::entries(root).map_err(|e| at(root, e))?;
         Layer::write(&layer_file, &entries).map_err(|e| at(&layer_file, e))
     })?;
     let config = json!({"Env": ["PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "StopSignal": "SIGINT"});
-    let image = Image { name: "docker.io/library/postgres:15", files: Vec::new(), config };
+    let image = Image { name, files: Vec::new(), config };
     archive::write(&file, &image, &[&base]).map_err(|e| at(&file, e))?;
     fs::remove_file(&layer_file).map_err(|e| at(&layer_file, e))?;
     Ok(file)

@@ -134,7 +134,7 @@ pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
 pub fn a_collector_runs_on_every_machine(world: &World) {
     load_images(world);
     let said = apply(world, "collector.yaml");
-    assert!(said.contains("ClusterRole is stored"), "{said}");
+    assert!(!said.contains("no effect"), "{said}");
     let set = || {
         let text = world.run(0, &["skein", "get", "ds", "collector", "-n", "collecting", "-o", "json"]);
         serde_json::from_str::<Value>(&text).unwrap()["status"].clone()

@@ -144,7 +144,7 @@ pub fn kubectl_auth_says_who_asks_and_what_is_allowed(world: &World) {
     let auth = |words: &[&str]| kubectl(world, &[&["auth"], words].concat(), "");
     let (code, said) = auth(&["whoami", "-o", "json"]);
     let review: Value = serde_json::from_str(&said).unwrap();
-    let groups = json!(["system:masters"]);
+    let groups = json!(["system:masters", "system:authenticated"]);
     assert_eq!((code, &review["status"]["userInfo"]["groups"]), (0, &groups), "{said}");
     for words in
         [&["create", "pods"][..], &["get", "pods", "--subresource=log"], &["*", "*"], &["get", "/version"]]

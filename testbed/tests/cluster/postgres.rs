@@ -16,7 +16,7 @@ echo 'host all all all trust' >/data/db/pg_hba.conf
 exec $as postgres -D /data/db -h '*' -k /tmp";
 
 /// Inserts rows forever, and records each commit that the server acknowledges.
-const CLIENT: &str = "export PGHOST=db PGUSER=postgres PGCONNECT_TIMEOUT=2
+pub const CLIENT: &str = "export PGHOST=db PGUSER=postgres PGCONNECT_TIMEOUT=2
 until psql -c 'create table if not exists rows (n int primary key)'; do sleep 0.2; done
 n=0; while :; do n=$((n + 1)); timeout 5 psql -qc \"insert into rows values ($n)\" && echo $n >>/srv/acknowledged; sleep 0.05; done";
 

@@ -58,7 +58,7 @@ pub fn every_agent_serves_the_store_stream_for_stream_keys_only(world: &World) {
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         }
         let stranger = Access {
-            tls: Arc::new(without_certificate(&access)),
+            tls: Arc::new(ours::without_certificate(&access.tls)),
             server_name: access.server_name,
             port: access.port,
         };
@@ -171,29 +171,5 @@ impl Paused {
 impl Drop for Paused {
     fn drop(&mut self) {
         let _ = kill(self.0, Signal::SIGCONT);
-    }
-}
-
-/// The same access, without a client certificate.
-fn without_certificate(access: &Access) -> rustls::ClientConfig {
-    let mut tls = (*access.tls).clone();
-    tls.client_auth_cert_resolver = Arc::new(Nobody);
-    tls
-}
-
-#[derive(Debug)]
-struct Nobody;
-
-impl rustls::client::ResolvesClientCert for Nobody {
-    fn resolve(
-        &self,
-        _authorities: &[&[u8]],
-        _schemes: &[rustls::SignatureScheme],
-    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
-        None
-    }
-
-    fn has_certs(&self) -> bool {
-        false
     }
 }

@@ -286,10 +286,48 @@ fn upgrade_all(world: &World, release: &str, pods_before: &[Value]) {
     }
 }
 
+fn store_a_binding_and_a_label(world: &World) {
+    let labels = json!({"pod-security.kubernetes.io/enforce": "restricted"});
+    world
+        .api(0)
+        .post("/api/v1/namespaces", &json!({"metadata": {"name": "strict", "labels": labels}}))
+        .unwrap();
+    let (role, subject) =
+        (json!({"kind": "ClusterRole", "name": "view"}), json!({"kind": "User", "name": "ann"}));
+    let binding = json!({"metadata": {"name": "ann"}, "roleRef": role, "subjects": [subject]});
+    world.api(0).post("/apis/rbac.authorization.k8s.io/v1/namespaces/strict/rolebindings", &binding).unwrap();
+    // The upgrade notes' commands.
+    assert!(
+        world
+            .run(0, &["skein", "get", "clusterrolebindings,rolebindings", "-A", "-o", "wide"])
+            .contains("ann")
+    );
+    assert!(world.run(0, &["skein", "get", "namespaces", "--show-labels"]).contains("pod-security"));
+}
+
+fn assert_they_take_effect(world: &World) {
+    for words in [["cluster", "status"], ["get", "events"]] {
+        world.until("the upgrade reports them", || {
+            let text = world.run(0, &["skein", words[0], words[1]]);
+            text.contains("bindings took effect")
+                && text.contains(": strict/ann")
+                && text.contains("Pod Security labels")
+        });
+    }
+    let spec = json!({"user": "ann", "resourceAttributes": {"verb": "list", "resource": "pods", "namespace": "strict"}});
+    let review =
+        || world.api(1).post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &json!({"spec": spec}));
+    world.until("the binding applies", || review().unwrap()["status"]["allowed"] == true);
+    let refused =
+        world.api(1).post("/api/v1/namespaces/strict/pods", &pod("p", "true", "Never")).unwrap_err();
+    assert!(refused.to_string().contains("violates PodSecurity"), "{refused}");
+}
+
 /// Starts pods on a release, runs `upgrade`, and checks that no pod or client was affected.
 fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
     let world = released(release);
     start_pods(&world);
+    store_a_binding_and_a_label(&world);
     let stateful_pods = if release == FIRST { 0 } else { stateful::start(&world) };
     let (pods_before, pids_before, objects_before) = (pods(&world, 0), pids(&world), objects(&world, 0));
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
@@ -313,6 +351,7 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
         let said = said(&world, 0, index);
         assert!(said.iter().all(|line| line == "answered"), "{said:?}");
     }
+    assert_they_take_effect(&world);
     // An upgrade opens no port on a further address.
     world.run(0, &["sh", "-c", "ip addr add 10.77.0.111/24 dev eth0 && skein net check"]);
     assert!(serves(&world, 0) && world.http("10.77.0.111:30080").is_none());

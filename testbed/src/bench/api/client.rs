@@ -1,4 +1,4 @@
-//! The API benchmark's client: JSON over HTTP/2 with a client certificate. It never retries a request.
+//! The API benchmark's client: JSON over HTTP/2 with a client certificate or a token. It never retries a request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,16 +38,17 @@ pub enum RequestError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// An API server's address, and the credentials of its administrator.
+/// An API server's address, and a client's credentials.
 #[derive(Clone)]
 pub struct Endpoint {
     pub address: SocketAddr,
     pub tls: Arc<rustls::ClientConfig>,
+    pub authorization: Option<String>,
 }
 
 /// One connection.
 pub struct Client {
-    address: SocketAddr,
+    endpoint: Endpoint,
     sender: SendRequest<Bytes>,
 }
 
@@ -62,7 +63,7 @@ impl Client {
         let (sender, connection) = builder.handshake(tls).await?;
         // The requests report a broken connection.
         clock::spawn(async move { drop(connection.await) });
-        Ok(Client { address: endpoint.address, sender })
+        Ok(Client { endpoint: endpoint.clone(), sender })
     }
 
     pub async fn get(&self, path: &str) -> Result<Vec<u8>, RequestError> {
@@ -84,7 +85,10 @@ impl Client {
         object: Option<String>,
         expected: StatusCode,
     ) -> Result<Body, RequestError> {
-        let mut request = Request::builder().uri(format!("https://{}{path}", self.address));
+        let mut request = Request::builder().uri(format!("https://{}{path}", self.endpoint.address));
+        if let Some(authorization) = &self.endpoint.authorization {
+            request = request.header("authorization", authorization);
+        }
         request = request.header("accept", "application/json").header("user-agent", "bench");
         if let Some(object) = &object {
             request = request.method(Method::POST).header("content-type", "application/json");

@@ -44,7 +44,8 @@ impl Peer {
         let admin = admin.map_err(io::Error::other)?;
         let tls =
             ours::client_tls(&etcd.authority.certificate, &admin.certificate, &admin.key, client::ALPN)?;
-        let endpoint = Endpoint { address: SocketAddr::new(host.address().into(), PORT), tls };
+        let endpoint =
+            Endpoint { authorization: None, address: SocketAddr::new(host.address().into(), PORT), tls };
         let peer = Peer { process, etcd, endpoint };
         if clock::poll(START_TIMEOUT, Duration::from_millis(250), || peer.probe().ok()).is_some() {
             return Ok(peer);

@@ -55,6 +55,32 @@ pub fn access(api: &Api) -> Result<Access, BenchError> {
     Ok(Access { tls, server_name: Some(agent::keyring::pki::SERVER_NAME), port: API_PORT })
 }
 
+/// The same configuration for a client without a certificate.
+pub fn without_certificate(tls: &rustls::ClientConfig) -> rustls::ClientConfig {
+    let mut tls = tls.clone();
+    tls.client_auth_cert_resolver = Arc::new(NoCertificate);
+    // A resumed session would keep the certificate.
+    tls.resumption = rustls::client::Resumption::disabled();
+    tls
+}
+
+#[derive(Debug)]
+struct NoCertificate;
+
+impl rustls::client::ResolvesClientCert for NoCertificate {
+    fn resolve(
+        &self,
+        _authorities: &[&[u8]],
+        _schemes: &[rustls::SignatureScheme],
+    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
+    }
+}
+
 impl System for Ours {
     fn name(&self) -> &'static str {
         "ours"

@@ -14,10 +14,8 @@
   differences: |
     objects/finalizer-added-during-deletion#3 status: 200 != 422
 
-- reason: >-
-    Immutable fields can be changed: a binding's roleRef and a PriorityClass's value.
+- reason: A PriorityClass's value can be changed.
   differences: |
-    conflicts/immutable-role-ref#2 status: 200 != 422
     conflicts/immutable-priority#2 status: 200 != 422
 
 - reason: Invalid objects are accepted.
@@ -81,7 +79,6 @@
     defaults/volume#1 body.status.lastPhaseTransitionTime: absent != "<time>"
     defaults/autoscaler#1 body.spec.metrics: absent != [*]
     defaults/limit-range#1 body.spec.limits[Container].default*: absent != {"cpu": "1"}
-    defaults/role-binding#1 body.subjects[a].apiGroup: absent != "rbac.authorization.k8s.io"
     subresources/ephemeral-containers#2 body.spec.ephemeralContainers[b].imagePullPolicy: absent != "IfNotPresent"
     subresources/ephemeral-containers#2 body.spec.ephemeralContainers[b].terminationMessage*: absent != "*"
 
@@ -182,31 +179,13 @@
 - reason: Server-side apply and managedFields are not implemented.
   differences: |
     * body*.metadata.managedFields: absent != [*]
-    access/admin#2 body.metadata: absent != {"managedFields": [*]}
+    access/*#2 body.metadata: absent != {"managedFields": [*]}
     patches/apply#1 status: 415 != 201
 
-- reason: >-
-    RBAC is not implemented: only administrators have access, and there is no anonymous user.
+- reason: A SelfSubjectReview lacks the credential's ID and its metadata.
   differences: |
-    access/anonymous-version#1 status: 401 != 200
-    access/anonymous-discovery#1 status: 401 != 403
-    access/anonymous-read#1 status: 401 != 403
-    access/anonymous-write#1 status: 401 != 403
-    access/impersonation#1 status: 403 != 201
-    access/impersonation#2 status: 403 != 201
-    access/impersonation#3 body.details: absent != {"kind": "secrets"}
-    access/impersonation#3 body.message: "*only the group system:masters*" != "*"
-    access/role-binding#3 status: 403 != 200
-    access/role-binding#4 body.details: absent != {"kind": "pods"}
-    access/role-binding#4 body.message: "*only the group system:masters*" != "*"
-    * warnings: ["299 - \"Role* is stored but has no effect in this release\""] != []
-    discovery/authorization#1 body.resources[*subjectaccessreviews]: absent != {*}
-
-- reason: A SelfSubjectReview lacks the group system:authenticated, the credential's ID and its metadata.
-  differences: |
-    access/admin#1 body.status.userInfo.groups: ["system:masters"] != ["system:masters", "system:authenticated"]
     access/admin#1 body.status.userInfo.extra: absent != {"authentication.kubernetes.io/credential-id": [*]}
-    access/admin#1 body.metadata: absent != {"creationTimestamp": "<time>"}
+    access/*#1 body.metadata: absent != {"creationTimestamp": "<time>"}
 
 - reason: ServiceAccount tokens and their admission are not implemented, and bearer tokens are not checked.
   differences: |

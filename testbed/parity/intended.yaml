@@ -34,7 +34,21 @@
     validation/budget-both-bounds#1 body*.message: "*" != "*"
     validation/role-without-verbs#1 body*.message: "*" != "*"
     validation/pod-several-mistakes#1 body.details.causes[metadata.name].message: "*" != "*"
+    conflicts/immutable-role-ref#2 body*.message: "*" != "*"
+    rbac/escalation#* body.message: "*" != "*"
+    rbac/invalid-bindings#* body.message: "RoleBinding *" != "RoleBinding.rbac*"
     access/admin#2 body.status.reason: "administrators have full access" != absent
+
+- reason: Anonymous clients get only the health endpoints, as in k3s.
+  differences: |
+    access/anonymous-version#1 status: 401 != 200
+    access/anonymous-discovery#1 status: 401 != 403
+    access/anonymous-read#1 status: 401 != 403
+    access/anonymous-write#1 status: 401 != 403
+
+- reason: When a binding's role is missing, the error names the role's kind rather than the binding's.
+  differences: |
+    rbac/escalation#8 body.details.kind: "roles" != "rolebindings"
 
 - reason: skein names the operation of a JSON patch that failed. kube-apiserver gives no details.
   differences: |

@@ -165,6 +165,7 @@ a_while! {
     frames_of_spdy_survive_changes: "spdy",
     proxy_protocol_headers_survive_changes: "proxy-protocol",
     join_tokens_survive_changes: "join-token",
+    service_account_tokens_survive_changes: "service-account-token",
     gossip_survives_changes: "gossip-packet",
     what_members_know_survives_changes: "gossip-knowledge",
     shim_requests_survive_changes: "shim-request",
@@ -223,6 +224,8 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
 /// Files that hand bytes to a decoder of others (serde, bincode, foca), how often, and the target that reaches it, or why it needs none. What the store
 /// holds (`entry.value()`) was checked before it was written, and is not counted.
 const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
+    ("agent/src/access/tokens/claims.rs", 2, Ok("service-account-token")),
+    ("agent/src/access/tokens/issue.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/doctor.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
     ("agent/src/identity.rs", 2, Err("this machine's own files")),
     ("agent/src/keyring.rs", 1, Err("what was sealed to this member's key")),
@@ -237,6 +240,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
         Err("derived JSON of a proven member, any JSON for clients, and objects as the store has them"),
     ),
     ("agent/src/node/worker/replaced.rs", 1, Err("this node's own file")),
+    ("agent/src/node/worker/tokens.rs", 1, Err("this node's own file")),
     ("agent/src/objects/list.rs", 2, Err("any JSON, of a few fields that are looked at one by one")),
     ("agent/src/objects/sealed.rs", 1, Err("what was sealed with this cluster's data keys")),
     (

@@ -90,21 +90,21 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
     let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
     let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::wall());
-    let token = match options.dry_run {
-        true => spec.claims(&view, now, String::new()).map(|_| String::new())?,
-        false => issue::issue(&objects.keys, &view, &spec).await?,
-    };
-    if let Some(caller) = &objects.caller
-        && let Some(id) = Claims::unverified(&token).and_then(|claims| claims.credential_id())
-    {
+    // Nothing is stored, so a dry run is no different.
+    let token = issue::issue(&objects.keys, &view, &spec).await?;
+    let claims = Claims::unverified(&token);
+    if let (Some(caller), Some(id)) = (&objects.caller, claims.as_ref().and_then(Claims::credential_id)) {
         caller.notes().annotations.insert("authentication.kubernetes.io/issued-credential-id".into(), id);
     }
     let mut edit = TokenRequest::edit(&mut body);
     edit.metadata().name().set(&spec.account);
     edit.metadata().namespace().set(&spec.namespace);
+    edit.metadata().uid().set(&claims.map(|claims| claims.user().uid).unwrap_or_default());
     edit.metadata().creation_timestamp().set(&duration::rfc3339(now));
     edit.spec().audiences().set_json(spec.audiences);
     edit.spec().expiration_seconds().set(spec.lifetime_s);
+    // Kubernetes shows an absent reference as null.
+    edit.spec().bound_object_ref().json_mut();
     let expires = duration::rfc3339(now + SignedDuration::from_secs(spec.lifetime_s));
     body.set(&["status"], json!({"token": token, "expirationTimestamp": expires}));
     Ok(http::with_warnings(http::json(201, &body.0), &warnings))

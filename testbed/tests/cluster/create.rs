@@ -118,7 +118,7 @@ pub fn kubectl_creates_exposes_runs_and_deletes(world: &World) {
     let (code, said) = kubectl(world, &["-n", "made", "create", "configmap", "C"], "");
     assert!(code == 1 && said.contains("ConfigMap \"C\" is invalid"), "{said}");
     for (words, why) in [
-        (&["create", "token", "default"][..], "could not find the requested resource"),
+        (&["create", "token", "none"][..], "serviceaccounts \"none\" not found"),
         (&["create", "job", "k", "--from=cronjob/k"], "cronjobs.batch \"k\" not found"),
     ] {
         let (code, said) = kubectl(world, words, "");

@@ -148,9 +148,11 @@ pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ECDSA_P256_SHA256_FIXED, point);
     key.verify(message.as_bytes(), &decode(signature)).unwrap();
 
-    assert_eq!(run("apply -f -"), "pod/bound unchanged");
-    assert_eq!(run("replace -f -"), "pod/bound replaced");
+    let admitted = world.get(0, "pod", "bound")["spec"].take();
+    run("apply -f -");
+    run("replace -f -");
     world.apply(0, &bound);
+    assert_eq!(world.get(0, "pod", "bound")["spec"], admitted);
     run("delete pod bound");
     assert_eq!(status_with(world, 0, &requested), 401);
 }

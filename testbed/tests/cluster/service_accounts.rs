@@ -108,6 +108,8 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
 pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     let mut bound = pod("bound", "exec sleep 1000", "Never");
     let source = json!({"serviceAccountToken": {"audience": "vault", "expirationSeconds": 600, "path": "t"}});
+    // A pod can be replaced only by a manifest that names its node.
+    bound["spec"]["nodeName"] = json!(world.host(1).name());
     bound["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
     bound["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     assert_eq!(run(world, "apply -f -", &bound), "pod/bound created");

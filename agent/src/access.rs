@@ -3,6 +3,7 @@
 //! [`rules`], [`policy`] and [`escalation`] decide. [`Authorizer`] applies them to this node's copy of the store.
 
 pub(crate) mod activation;
+pub(crate) mod credentials;
 pub(crate) mod default_roles;
 pub(crate) mod escalation;
 pub(crate) mod keeper;

@@ -90,6 +90,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::PullProgress(vec![9; 32]),
         Request::KeepBlob { digest: text(), size: 1 << 33, from: 4 },
         Request::SignClient { user: "admin".into(), groups: vec!["g".into()] },
+        Request::SignCredential { user: text(), lifetime_s: 60 },
         Request::SignMember { signing_request: text(), name: "m".into(), address: "10.0.0.1".into() },
         Request::Logs { uid: "u".into(), container: "c".into(), options },
         Request::Exec { uid: "u".into(), container: "c".into(), args: vec!["sh".into()], stdin: true },

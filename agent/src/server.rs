@@ -196,7 +196,7 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
         Route::Review(kind, namespace) => reviews::answer(kind, &namespace, caller, request).await,
-        Route::Own(rest) => skein_api::answer(server, &caller.user, &rest, request).await,
+        Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
             (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, &request).await,
             (Method::GET | Method::POST, Some("exec" | "attach")) => {

@@ -1,4 +1,4 @@
-//! Generates keys, certificates (CA, node and administrator) and join tokens.
+//! Generates keys, certificates (CA, node and client) and join tokens.
 //!
 //! Membership is determined by the replicated member list, not by certificates.
 
@@ -94,12 +94,23 @@ impl Authority {
         Ok(csr.signed_by(&self.issuer()?)?.pem())
     }
 
-    /// Signs a client certificate with `user` as its CN and `groups` as its O attributes.
+    /// Signs a client certificate for one year, with `user` as its CN and the last of `groups` as its O.
     pub fn sign_client(
         &self,
         user: &str,
         groups: &[&str],
         now: jiff::Timestamp,
+    ) -> Result<Credential, PkiError> {
+        self.sign_client_for(user, groups, now, 365 * DAY_S)
+    }
+
+    /// Like [`Authority::sign_client`], with another lifetime.
+    pub fn sign_client_for(
+        &self,
+        user: &str,
+        groups: &[&str],
+        now: jiff::Timestamp,
+        lifetime_s: i64,
     ) -> Result<Credential, PkiError> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
@@ -109,7 +120,7 @@ impl Authority {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        set_validity(&mut params, now, 365 * DAY_S);
+        set_validity(&mut params, now, lifetime_s);
         let certificate = params.signed_by(&key, &self.issuer()?)?.pem();
         Ok(Credential { certificate, key: key.serialize_pem() })
     }
@@ -177,6 +188,17 @@ pub fn key_hash(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PkiError> 
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
         .map_err(|error| PkiError::Read(error.to_string()))?;
     Ok(Sha256::digest(parsed.public_key().raw).into())
+}
+
+/// The SHA-256 of a whole certificate, in hex.
+pub fn fingerprint(certificate: &CertificateDer<'_>) -> String {
+    hex(&Sha256::digest(certificate))
+}
+
+/// Whether a certificate has the name that [`Authority::create`] gives a CA.
+pub fn is_cluster_authority(certificate: &CertificateDer<'_>) -> bool {
+    let is_id = |id: &str| id.len() == 8 && from_hex(id).is_some();
+    subject(certificate).is_ok_and(|(name, _)| name.strip_prefix("skein ").is_some_and(is_id))
 }
 
 /// The start and end of a certificate's validity, in Unix seconds.

@@ -1,8 +1,8 @@
 //! The leader's use of the CA key: it signs certificates for a joining node with a valid token, for a
-//! member's listed key, and for the administrator.
+//! member's listed key, and for API clients.
 //!
-//! Only root on a node may request the administrator's certificate. The leader trusts that node's agent to
-//! check this, because the agent runs as root (docs/decisions/0206). The CA key is decrypted for each
+//! The leader trusts the requesting agent to have authorized a client certificate, because every agent runs as
+//! root (docs/decisions/0206). The CA key is decrypted for each
 //! signature and then wiped.
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::mesh::wire::{JoinRequest, Response};
 use crate::store::Store;
 use crate::timing;
 
-/// The only administrator.
+/// The user name in an administrator's certificate.
 pub const ADMIN: &str = "skein-admin";
 pub const ADMINS: &str = "system:masters";
 
@@ -56,6 +56,14 @@ pub async fn wait_for_keyring(store: &Store) -> bool {
     matches!(tokio::time::timeout(timing::REQUEST_DEADLINE, stored).await, Ok(Ok(_)))
 }
 
+/// Signs a certificate that authenticates only together with its record.
+pub fn credential(keyring: &KeyAccess, user: &str, lifetime_s: u64) -> Result<Response, SignError> {
+    let lifetime_s = u32::try_from(lifetime_s).unwrap_or(u32::MAX).into();
+    let credential = authority(keyring)?.sign_client_for(user, &[], clock::wall(), lifetime_s)?;
+    Ok(Response::Signed { certificate: credential.certificate, key: credential.key })
+}
+
+/// Signs an administrator's certificate without a record, as before cluster version 5.
 pub fn client(keyring: &KeyAccess, user: &str, groups: &[String]) -> Result<Response, SignError> {
     if user != ADMIN || groups != [ADMINS] {
         return Err(SignError::NotTheAdmin);

@@ -7,7 +7,7 @@ use super::{join, versions};
 use crate::identity::pki::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::keeper::{self, KeepError};
-use crate::keyring::signing::{self, ADMIN, ADMINS};
+use crate::keyring::signing;
 use crate::keyring::{KEY, public_of_text};
 use crate::mesh::wire::{JoinAnswer, JoinRequest, Request, Response};
 use crate::timing;
@@ -56,6 +56,7 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
     let answered = match request {
         Request::Enrol(request) => return handle_join(keyring, &request).await,
         Request::SignClient { user, groups } => signing::client(keyring, &user, &groups),
+        Request::SignCredential { user, lifetime_s } => signing::credential(keyring, &user, lifetime_s),
         Request::SignMember { signing_request, name, address } => {
             signing::renew(keyring, from, signing_request, &name, &address)
         }
@@ -87,9 +88,8 @@ async fn set_recovery(keyring: &KeyAccess, epoch: Epoch, public: &str) -> Respon
     }
 }
 
-/// Obtains the administrator's certificate, for root on this node.
-pub async fn admin(keyring: &KeyAccess) -> Result<Credential, String> {
-    let request = Request::SignClient { user: ADMIN.into(), groups: vec![ADMINS.into()] };
+/// Obtains a client certificate and its key.
+pub async fn sign(keyring: &KeyAccess, request: Request) -> Result<Credential, String> {
     match send(keyring, request).await {
         Response::Signed { certificate, key } => Ok(Credential { certificate, key }),
         Response::Refused(why) => Err(why),

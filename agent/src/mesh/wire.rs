@@ -110,6 +110,8 @@ pub enum Request {
     /// Run the test pods of `doctor` until the sender closes the stream. Answered by `Done` once they are
     /// attached. From cluster version 5 on.
     RunTestPods,
+    /// To the leader: sign a client certificate, which the sender will record. From cluster version 5 on.
+    SignCredential { user: String, lifetime_s: u64 },
 }
 
 /// The kind of session that a client opens in a container.

@@ -2,10 +2,11 @@
 //!
 //! Only a valid certificate from the cluster's CA identifies a user. The handshake fails only for a bad
 //! signature or an unparsable certificate; other clients are unauthenticated and get HTTP 401, as in
-//! Kubernetes. Validity is checked on each request, so a running watch, `logs -f` or exec outlasts the
-//! certificate. A store stream has no HTTP requests and is closed when the certificate expires.
+//! Kubernetes. The credential's record is read once per connection, and then watched: a request checks only a flag
+//! and the clock.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -15,18 +16,53 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::User;
+use crate::access::credentials::Certificate;
+use crate::clock;
 use crate::identity::pki::{self, PkiError};
+use crate::store::Store;
+
+/// How often an open connection rereads the wall clock, which may jump.
+const CLOCK_CHECK_S: i64 = 5;
 
 /// The CA as the API knows it. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Certificates(Arc<dyn ClientCertVerifier>);
 
 /// The user that a certificate identifies.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Authenticated {
     pub user: User,
     /// The certificate's last second, Unix time.
     pub until_s: i64,
+    certificate: Certificate,
+    is_revoked: Arc<AtomicBool>,
+}
+
+impl Authenticated {
+    /// Completes the user from the credential's record. `None` if the credential is revoked.
+    pub async fn confirmed(self, store: &Store) -> Option<Authenticated> {
+        Some(Authenticated { user: self.certificate.confirmed_user(store).await?, ..self })
+    }
+
+    /// The user, unless the certificate has expired or [`Authenticated::until_invalid`] has returned.
+    pub fn current_user(&self) -> Option<User> {
+        let is_valid = !self.is_revoked.load(Relaxed) && clock::wall().as_second() <= self.until_s;
+        is_valid.then(|| self.user.clone())
+    }
+
+    /// Returns once the certificate has expired or is revoked.
+    pub async fn until_invalid(&self, store: &Store) {
+        let expired = async {
+            while let left_s @ 0.. = self.until_s - clock::wall().as_second() {
+                tokio::time::sleep(Duration::from_secs(left_s.clamp(1, CLOCK_CHECK_S).unsigned_abs())).await;
+            }
+        };
+        tokio::select! {
+            () = expired => {}
+            () = self.certificate.until_revoked(store) => {}
+        }
+        self.is_revoked.store(true, Relaxed);
+    }
 }
 
 impl Certificates {
@@ -43,7 +79,7 @@ impl Certificates {
         Ok(Certificates(verifier))
     }
 
-    /// The user of a chain whose key the peer proved in its handshake. Also checks resumed sessions, which no verifier sees.
+    /// The subject of a chain whose key the peer proved in its handshake. Also checks resumed sessions, which no verifier sees.
     pub fn prove(&self, chain: &[CertificateDer<'_>], now: jiff::Timestamp) -> Option<Authenticated> {
         let (own, others) = chain.split_first()?;
         let since = u64::try_from(now.as_second()).ok()?;
@@ -51,7 +87,9 @@ impl Certificates {
         self.0.verify_client_cert(own, others, now).ok()?;
         let (name, groups) = pki::subject(own).ok()?;
         let (_, until_s) = pki::validity(own).ok()?;
-        Some(Authenticated { user: User { name, groups, ..User::default() }, until_s })
+        let user = User { name, groups, ..User::default() };
+        let certificate = Certificate { fingerprint: pki::fingerprint(own), subject: user.clone() };
+        Some(Authenticated { user, until_s, certificate, is_revoked: Arc::default() })
     }
 }
 

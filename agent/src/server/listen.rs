@@ -2,6 +2,8 @@
 //!
 //! A TLS peer is identified by its certificate ([`super::certificates`]), and a socket peer by being root.
 
+mod closable;
+
 use std::convert::Infallible;
 use std::fs::{File, TryLockError};
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +32,8 @@ use super::store_stream::protocol;
 use super::{ApiServer, User, serve_store_stream};
 use crate::clock::{self, spawn};
 use crate::identity::credential::Credential;
+use crate::store::Store;
+use closable::Closable;
 
 /// Timeout of a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -44,6 +48,8 @@ const IDLE: Duration = Duration::from_secs(120);
 /// Idle time before a keep-alive probe, and the time allowed for its response.
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a connection outlives its credential, so that a request that revokes it gets its response.
+const LAST_RESPONSES: Duration = Duration::from_secs(1);
 /// Delay after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Attempts to claim the socket, and the delay between them. An agent that was just stopped takes a moment to exit.
@@ -77,6 +83,8 @@ pub type Pending = std::pin::Pin<Box<dyn Future<Output = Answer> + Send>>;
 #[derive(Clone)]
 pub struct ListenerOptions {
     handler: Handler,
+    /// Holds the records of client certificates.
+    credentials: Store,
     /// If set, store streams are served too.
     store: Option<Arc<ApiServer>>,
     /// The number and the lifetime of connections without a client certificate.
@@ -88,6 +96,7 @@ impl ListenerOptions {
     pub fn of_api(handler: Handler, store: Arc<ApiServer>) -> ListenerOptions {
         ListenerOptions {
             handler,
+            credentials: store.cluster.store.clone(),
             store: Some(store),
             max_unauthenticated: MAX_UNAUTHENTICATED,
             stranger_time: UNAUTHENTICATED_LIFETIME,
@@ -95,9 +104,10 @@ impl ListenerOptions {
     }
 
     /// Registry users authenticate in each request, and large images take long to transfer.
-    pub fn of_registry(handler: Handler) -> ListenerOptions {
+    pub fn of_registry(handler: Handler, credentials: Store) -> ListenerOptions {
         ListenerOptions {
             handler,
+            credentials,
             store: None,
             max_unauthenticated: REGISTRY_CLIENTS,
             stranger_time: LONGEST_TRANSFER,
@@ -195,7 +205,10 @@ pub fn https(
                 let handshake = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
                 match handshake.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                     Ok(stream) => {
-                        let proved = proved(&stream, &certificates);
+                        let proved = match proved(&stream, &certificates) {
+                            Some(proved) => proved.confirmed(&options.credentials).await,
+                            None => None,
+                        };
                         let slot = slot.or_else(|| max_unauthenticated.try_acquire_owned().ok());
                         if proved.is_none() && slot.is_none() {
                             return debug!(%peer, "too many unauthenticated connections");
@@ -206,19 +219,13 @@ pub fn https(
                         session.connection.peer = Some(peer.ip());
                         session.connection.has_certificate = tls.peer_certificates().is_some();
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
-                        match (options.store.filter(|_| is_store_stream), proved) {
-                            (Some(server), Some(proved)) => {
-                                let user = Some(proved.user.clone());
-                                while_valid(
-                                    &proved,
-                                    serve_store_stream(&server, user, session.connection, stream),
-                                )
-                                .await;
+                        let stream = Closable::until(stream, lapse(proved.clone(), options.credentials));
+                        match options.store.filter(|_| is_store_stream) {
+                            Some(server) => {
+                                let user = proved.map(|proved| proved.user);
+                                serve_store_stream(&server, user, session.connection, stream).await
                             }
-                            (Some(server), None) => {
-                                serve_store_stream(&server, None, session.connection, stream).await
-                            }
-                            (None, proved) => {
+                            None => {
                                 serve_proved(stream, proved, options.handler, options.stranger_time, session)
                                     .await
                             }
@@ -247,19 +254,12 @@ fn proved<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authe
     certificates.prove(chain, clock::wall())
 }
 
-/// The user, unless the certificate has expired while the connection was open.
-fn still(proved: &Option<Authenticated>) -> Option<User> {
-    let proved = proved.as_ref().filter(|proved| clock::wall().as_second() <= proved.until_s);
-    proved.map(|proved| proved.user.clone())
-}
-
-/// A store stream has no per-request check, so it ends when the certificate expires.
-async fn while_valid(proved: &Authenticated, serving: impl Future<Output = ()>) {
-    let left_s = proved.until_s.saturating_add(1).saturating_sub(clock::wall().as_second());
-    let left = Duration::from_secs(u64::try_from(left_s).unwrap_or(0));
-    if tokio::time::timeout(left, serving).await.is_err() {
-        debug!(user = proved.user.name, "closed a store stream because its certificate expired");
-    }
+/// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.
+async fn lapse(proved: Option<Authenticated>, credentials: Store) {
+    let Some(proved) = proved else { return std::future::pending().await };
+    proved.until_invalid(&credentials).await;
+    tokio::time::sleep(LAST_RESPONSES).await;
+    debug!(user = proved.user.name, "closed a connection because its certificate expired or was revoked");
 }
 
 fn tls(
@@ -330,7 +330,7 @@ async fn serve_proved<S>(
         }
     };
     tokio::select! {
-        () = serve(stream, move || still(&proved), handler, session) => {}
+        () = serve(stream, move || proved.as_ref()?.current_user(), handler, session) => {}
         // The timeout needs no response: the client has had one, or has sent nothing.
         () = expired => {}
     }

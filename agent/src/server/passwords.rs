@@ -1,7 +1,8 @@
 //! Password authentication, and authorization for the registry's repositories.
 //!
 //! A repository belongs to the user whose name is its prefix, who can grant others read or write access.
-//! Administrators have full access. Passwords are stored only as argon2id hashes.
+//! Registry administrators have full access, but only here: the API accepts no passwords, which are stored only as
+//! argon2id hashes.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -24,6 +25,10 @@ const CONCURRENT_CHECKS: usize = 2;
 /// How long a verified password is cached.
 const TRUSTED_MS: u64 = 300_000;
 pub const LONGEST_PASSWORD: usize = 1024;
+/// Stored instead of a hash. No password matches it.
+pub const NO_PASSWORD: &str = "!";
+/// The group that `spec.administrator` adds, on the registry's port only.
+const REGISTRY_ADMINISTRATORS: &str = "skein:registry-administrators";
 
 /// Checked for an unknown user, so that the response takes equally long.
 static DUMMY_HASH: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_default());
@@ -85,19 +90,19 @@ impl Passwords {
             let _place = self.checking.acquire().await;
             let right = password.len() <= LONGEST_PASSWORD
                 && clock::blocking(move || {
-                    is_right(&password, if hash.is_empty() { DUMMY_HASH.as_str() } else { &hash })
+                    let has_password = !matches!(hash.as_str(), "" | NO_PASSWORD);
+                    is_right(&password, if has_password { &hash } else { &DUMMY_HASH }) && has_password
                 })
                 .await
                 .unwrap_or(false);
-            if !right || stored.is_none() {
+            if !right {
                 return Err(BadCredentials);
             }
             let mut known = self.right.lock().unwrap_or_else(PoisonError::into_inner);
             known.retain(|_, until| *until > clock::millis());
             known.insert(key, clock::millis() + TRUSTED_MS);
         }
-        let is_admin = stored.is_some_and(|user| user.0["spec"]["administrator"] == true);
-        Ok(Some(User::remote(&name, is_admin)))
+        Ok(Some(with_role(User::remote(&name, false), stored)))
     }
 
     fn was_right(&self, key: &[u8; 32]) -> bool {
@@ -109,6 +114,24 @@ impl Passwords {
 fn find(view: &View, name: &str) -> Option<Object> {
     let kind = typed::User::KIND;
     decode_object(view.get(keys::object(kind, "", name).as_bytes())?).ok()
+}
+
+fn with_role(user: User, stored: Option<Object>) -> User {
+    match stored.is_some_and(|stored| typed::User::of(&stored).spec().administrator()) {
+        true => user.with_group(REGISTRY_ADMINISTRATORS),
+        false => user,
+    }
+}
+
+/// The user of a client certificate, with the rights that their password would give them.
+pub fn in_registry(view: &View, user: User) -> User {
+    let stored = find(view, &user.name);
+    with_role(user, stored)
+}
+
+/// Whether a user has full access to the registry.
+pub fn administers(user: &User) -> bool {
+    user.is_admin() || user.is_in(REGISTRY_ADMINISTRATORS)
 }
 
 /// An operation on a repository.
@@ -125,7 +148,7 @@ pub fn record_name(repository: &str) -> String {
 
 /// Whether it belongs to this user: `jane/app` is jane's.
 pub fn owns(user: &User, repository: &str) -> bool {
-    user.is_admin() || repository.split_once('/').is_some_and(|(owner, _)| owner == user.name)
+    administers(user) || repository.split_once('/').is_some_and(|(owner, _)| owner == user.name)
 }
 
 /// `record` holds the owner's sharing settings.
@@ -159,6 +182,24 @@ mod tests {
         let stored = hash("open sesame").unwrap();
         assert!(stored.starts_with("$argon2id$") && !stored.contains("sesame"));
         assert!(is_right("open sesame", &stored) && !is_right("open", &stored) && !is_right("", ""));
+    }
+
+    #[tokio::test]
+    async fn a_password_never_makes_a_cluster_administrator_and_a_missing_one_matches_nothing() {
+        let log_in = async |hash: &str, password: &str| {
+            let user = json!({"kind": "User", "spec": {"passwordHash": hash, "administrator": true}});
+            let view =
+                crate::testing::view(&[(keys::object(typed::User::KIND, "", "a"), user.to_string().into())]);
+            let basic = base64::engine::general_purpose::STANDARD.encode(format!("a:{password}"));
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Basic {basic}").parse().unwrap())]);
+            Passwords::default().user(&view, &headers).await
+        };
+        let user = log_in(&hash("secret").unwrap(), "secret").await.unwrap().unwrap();
+        assert!(owns(&user, "nginx") && !user.is_admin());
+        assert_eq!(
+            (log_in("", "").await, log_in(NO_PASSWORD, "").await),
+            (Err(BadCredentials), Err(BadCredentials))
+        );
     }
 
     #[test]

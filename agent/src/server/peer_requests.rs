@@ -111,6 +111,7 @@ async fn answer(
         Request::FetchBlob(digest) => return send_blob(&peers.images, &digest, send).await,
         Request::KeepBlob { digest, size, from } => keep_blob(&peers.images, &digest, size, from).await,
         request @ (Request::SignClient { .. }
+        | Request::SignCredential { .. }
         | Request::SignMember { .. }
         | Request::Enrol(_)
         | Request::SetRecovery { .. }) => leader_requests::handle(&peers.keyring, from, request).await,

@@ -15,6 +15,11 @@ pub fn store_stream() -> Attributes<'static> {
     Attributes::resource("create", OWN, "storestreams")
 }
 
+/// What each group of a new credential requires. The groups are in the request's body, so its handler checks this.
+pub fn credential_group(group: &str) -> Attributes<'_> {
+    Attributes::resource("impersonate", "", "groups").named("", group)
+}
+
 /// What a request asks for.
 pub struct Asked {
     method: Method,
@@ -113,6 +118,13 @@ impl Asked {
             ("create", ["tokens"]) => own(verb, "cluster/jointokens"),
             ("create", ["users"]) => own(verb, "users"),
             ("update", ["users", name]) => own(verb, "users").named("", name),
+            // Whoever holds the credential acts as that user.
+            ("create", ["users", name, "credentials"]) => {
+                let issue = own(verb, "users/credentials").named("", name);
+                return vec![issue, core("impersonate", "users", "", name)];
+            }
+            ("get", ["credentials"]) => own("list", "credentials"),
+            ("delete", ["credentials", id]) => own(verb, "credentials").named("", id),
             ("update", ["repositories", ..]) => own(verb, "repositories"),
             ("create" | "delete", ["images"]) | ("get", ["images", "inspect" | "mirrors"]) => {
                 own(verb, "images")

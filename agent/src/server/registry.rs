@@ -82,7 +82,8 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
     let owned = registry.clone();
     let handler: Handler = Arc::new(move |user, request| Box::pin(answer(owned.clone(), user, request)));
     let ca = &registry.images.cluster.identity.ca_certificate;
-    if let Err(error) = listen::https(listener, ca, &credential, ListenerOptions::of_registry(handler)) {
+    let options = ListenerOptions::of_registry(handler, registry.images.cluster.store.clone());
+    if let Err(error) = listen::https(listener, ca, &credential, options) {
         warn!(%error, "cannot serve the registry on this node");
     }
 }
@@ -96,7 +97,7 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
     let mut entry = Entry::begin(&registry.audit, &request);
     let view = newest(&registry.images).await;
     let user = match proved {
-        Some(user) => Ok(Some(user)),
+        Some(user) => Ok(Some(passwords::in_registry(&view, user))),
         None => registry.passwords.user(&view, request.headers()).await,
     };
     let (path, is_head) = (request.uri().path().to_string(), request.method() == Method::HEAD);
@@ -255,7 +256,7 @@ impl RegistryRequest<'_> {
             (&Method::PUT, ["repositories", name @ ..]) => {
                 users::share(&self.images.objects, Some(user), &name.join("/"), request).await
             }
-            (&Method::PUT, ["users", name]) if *name == user.name || user.is_admin() => {
+            (&Method::PUT, ["users", name]) if *name == user.name || passwords::administers(user) => {
                 users::passwd(&self.images.objects, name, request).await
             }
             _ => http::refuse(request, ApiError::NoSuchPath).await,

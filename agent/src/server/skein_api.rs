@@ -3,6 +3,7 @@
 
 mod build;
 pub(crate) mod containers;
+mod credentials;
 mod images;
 pub(crate) mod machine_usage;
 pub(crate) mod maintenance;
@@ -17,22 +18,20 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request};
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use tokio::io::AsyncWriteExt;
 
-use super::User;
 use super::http::{self, Reply};
 use super::path::Query;
 use super::pod_streams;
+use crate::access::Caller;
 use crate::cluster::Cluster;
 use crate::doctor;
-use crate::keyring::data_keys::KeyAccess;
-use crate::members::{join, leader_requests};
+use crate::members::join;
 use crate::server::ApiServer;
 
 /// Answers one request; `rest` is the path below `/skein/v1/`.
-pub async fn answer(server: &ApiServer, user: &User, rest: &str, request: Request<Incoming>) -> Reply {
-    let cluster = &server.cluster;
+pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Request<Incoming>) -> Reply {
+    let (cluster, user) = (&server.cluster, &caller.user);
     let query = Query::parse(request.uri().query());
     let parts: Vec<&str> = rest.split('/').collect();
     match (request.method().clone(), parts.as_slice()) {
@@ -44,18 +43,20 @@ pub async fn answer(server: &ApiServer, user: &User, rest: &str, request: Reques
             http::reply(200, &findings)
         }
         (Method::POST, ["tokens"]) => token(cluster, query.is_true("noVoter")).await,
-        (Method::GET, ["kubeconfig"]) if user.local => kubeconfig(&server.keyring).await,
+        (Method::GET, ["kubeconfig"]) if user.local => credentials::for_root(server, caller).await,
+        (Method::POST, ["credentials"]) if user.local => {
+            credentials::create(server, caller, None, request).await
+        }
         (Method::POST, ["recovery-key"]) if user.local => maintenance::recovery_key(&server.keyring).await,
         (Method::POST, ["unlock"]) if user.local => maintenance::unlock(&server.keyring, request).await,
         // A build reads a directory of this node.
         (Method::POST, ["build"]) if user.local => build::run(&server.builder, request).await,
         (Method::POST, ["build-plan"]) if user.local => build::plan(&query, request).await,
-        (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan"]) => {
-            Err(ApiError::BadRequest(
-                "this request is allowed only for root on the agent's socket: run 'skein' as root on a node"
-                    .into(),
-            ))
-        }
+        (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan"])
+        | (Method::POST, ["credentials"]) => Err(ApiError::BadRequest(
+            "this request is allowed only for root on the agent's socket: run 'skein' as root on a node"
+                .into(),
+        )),
         (_, ["images", verb @ ..]) => {
             images::answer(&server.images, &server.passwords, verb, &query, request).await
         }
@@ -67,6 +68,11 @@ pub async fn answer(server: &ApiServer, user: &User, rest: &str, request: Reques
         (Method::GET, ["network", "subnets"]) => network::subnets(),
         (Method::POST, ["users"]) => users::add(&server.objects, request).await,
         (Method::PUT, ["users", name]) => users::passwd(&server.objects, name, request).await,
+        (Method::POST, ["users", name, "credentials"]) => {
+            credentials::create(server, caller, Some(name), request).await
+        }
+        (Method::GET, ["credentials"]) => credentials::list(&server.objects).await,
+        (Method::DELETE, ["credentials", id]) => credentials::revoke(&server.objects, id).await,
         (Method::PUT, ["repositories", name @ ..]) => {
             users::share(&server.objects, None, &name.join("/"), request).await
         }
@@ -132,23 +138,6 @@ async fn token(cluster: &Cluster, no_voter: bool) -> Reply {
         .map_err(|error| ApiError::Unavailable(error.to_string()))?;
     let address = cluster.identity.member.address.to_string();
     http::reply(201, &JoinToken { address, token: token.to_string() })
-}
-
-async fn kubeconfig(keyring: &KeyAccess) -> Reply {
-    use base64::Engine;
-    let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
-    let admin = leader_requests::admin(keyring).await.map_err(ApiError::Unavailable)?;
-    let member = &keyring.cluster.identity.member;
-    let server = format!("https://{}:{}", member.address.ip(), member.api_port);
-    Ok(http::json(
-        200,
-        &json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "skein", "preferences": {},
-            "clusters": [{"name": "skein", "cluster": {"server": server, "certificate-authority-data": encode(&keyring.cluster.identity.ca_certificate)}}],
-            "users": [{"name": "skein-admin", "user": {"client-certificate-data": encode(&admin.certificate), "client-key-data": encode(&admin.key)}}],
-            "contexts": [{"name": "skein", "context": {"cluster": "skein", "user": "skein-admin"}}],
-        }),
-    ))
 }
 
 /// An uploaded file, which is removed on drop, also when the client disconnects.

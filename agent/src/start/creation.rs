@@ -164,6 +164,7 @@ async fn creation_response(cluster: &Cluster, recovery_key: &SealKey) -> Result<
     if !signing::wait_for_keyring(&cluster.store).await {
         return Err(RunError::InvalidResponse("the keyring was not written to the store".into()));
     }
+    crate::access::credentials::begin(&cluster.store).await;
     let token = members::join::create_token(cluster, false)
         .await
         .map_err(|error| RunError::InvalidResponse(error.to_string()))?;

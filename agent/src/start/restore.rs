@@ -1,6 +1,6 @@
 //! `skein cluster restore`: creates a cluster from a backup, on a machine that is not in one.
 //!
-//! The old members, address blocks, Nodes, tokens and keyring are dropped. The cluster gets a new ID and CA,
+//! The old members, address blocks, Nodes, tokens, credentials and keyring are dropped. The cluster gets a new ID and CA,
 //! so the old nodes cannot mistake it for theirs.
 
 use std::path::Path;
@@ -12,6 +12,7 @@ use raft_store::rescue::{RescueError, Rescued};
 use raft_store::{Config as ReplicaConfig, FileDisk, FileDiskError, Transaction, View};
 use serde_json::json;
 
+use crate::access::credentials;
 use crate::clock;
 use crate::identity::roster::{Member, PREFIX, TOKENS};
 use crate::identity::stores::Stores;
@@ -83,7 +84,7 @@ fn changes(view: &View, own: &Member, from: &str) -> Transaction {
     let nodes = keys::prefix(Node::KIND, None);
     let mut plan = TransactionBuilder::new();
     // `c/` holds the old cluster's transient state: its eviction pause and duplicate members.
-    for prefix in [PREFIX, "a/block/", "c/", TOKENS, keyring::PREFIX, nodes.as_str()] {
+    for prefix in [PREFIX, "a/block/", "c/", TOKENS, credentials::PREFIX, keyring::PREFIX, nodes.as_str()] {
         for entry in view.prefix(prefix.as_bytes(), None) {
             plan = plan.delete(&String::from_utf8_lossy(entry.key()));
         }

@@ -1,4 +1,4 @@
-//! Bodies of the routes for the built-in registry: its users, access to repositories, and its address.
+//! Bodies of the routes for users, their credentials, and the built-in registry.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +9,9 @@ pub struct NewUser {
     pub password: String,
     #[serde(default)]
     pub administrator: bool,
+    /// The user logs in only with certificates. `password` must be empty.
+    #[serde(default, rename = "noPassword", skip_serializing_if = "std::ops::Not::not")]
+    pub no_password: bool,
 }
 
 /// Request of `PUT users/NAME`.
@@ -37,4 +40,47 @@ pub struct RegistryInfo {
     pub ca: String,
     /// This node's registry, then one that other nodes serve while this node's agent is down.
     pub addresses: Vec<String>,
+}
+
+/// The ID that stands for all administrator certificates from before cluster version 5.
+pub const LEGACY_CREDENTIALS: &str = "legacy";
+/// The name of a kubeconfig's cluster extension that holds [`KubeconfigNodes`].
+pub const KUBECONFIG_EXTENSION: &str = "skein.dev/nodes";
+
+/// The URLs of the nodes other than a kubeconfig's `server`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KubeconfigNodes {
+    pub servers: Vec<String>,
+}
+
+/// Request of `POST users/NAME/credentials`, and of `POST credentials` for an administrator. The response is a
+/// kubeconfig.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct NewCredential {
+    pub groups: Vec<String>,
+    /// One year if absent.
+    pub ttl_seconds: Option<u64>,
+}
+
+/// An issued client certificate. Times are in Unix seconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CredentialInfo {
+    pub id: String,
+    pub user: String,
+    pub groups: Vec<String>,
+    pub issued_by: String,
+    pub created: i64,
+    pub expires: i64,
+}
+
+/// Response of `GET credentials`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CredentialList {
+    pub items: Vec<CredentialInfo>,
+    /// Whether [`LEGACY_CREDENTIALS`] still authenticate.
+    pub accepts_legacy: bool,
 }

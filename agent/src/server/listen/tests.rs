@@ -142,27 +142,28 @@ fn a_certificate_that_expires_on_an_open_connection_stops_authenticating() {
     let chain = [pki::certificate_der(&shown.certificate).unwrap()];
     let proved = certificates.prove(&chain, days_ago(200));
     assert_eq!(proved.as_ref().map(|proved| proved.user.name.as_str()), Some("skein-admin"));
-    assert_eq!(still(&proved), None);
+    assert_eq!(proved.unwrap().current_user(), None);
 }
 
 #[tokio::test]
-async fn a_store_stream_ends_when_its_certificate_does_and_not_before() {
-    let (authority, _) = member();
+async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_before() {
+    let ((authority, _), alone) = (member(), crate::store::testing::alone("lapse").await);
     let certificates = Certificates::of(&authority.certificate).unwrap();
-    let shown = administrator(&authority, days_ago(1));
-    let chain = [pki::certificate_der(&shown.certificate).unwrap()];
-    let valid = certificates.prove(&chain, clock::wall()).unwrap();
-    let mut served = false;
-    while_valid(&valid, async {
-        tokio::task::yield_now().await;
-        served = true;
-    })
-    .await;
-    assert!(served, "as long as it is valid");
-    let soon = Authenticated { until_s: clock::wall().as_second(), ..valid };
-    let ended = tokio::time::timeout(Duration::from_secs(5), while_valid(&soon, std::future::pending()));
-    assert!(ended.await.is_ok(), "still served");
+    let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
+    let connect = || certificates.prove(&chain, clock::wall()).unwrap().confirmed(&alone.store);
+    let (valid, mut soon) = (connect().await.unwrap(), connect().await.unwrap());
+    let mut lasting = std::pin::pin!(lapse(Some(valid.clone()), alone.store.clone()));
+    soon.until_s = clock::wall().as_second();
+    let limit = Duration::from_secs(10);
+    tokio::select! {
+        () = &mut lasting => panic!("a valid certificate's connection ended"),
+        ended = tokio::time::timeout(limit, soon.until_invalid(&alone.store)) => ended.unwrap(),
+    }
     assert!(clock::wall().as_second() > soon.until_s, "its last second is part of it");
+    assert!(valid.current_user().unwrap().is_admin());
+    crate::access::credentials::revoke(&alone.store, api::skein_v1::LEGACY_CREDENTIALS).await.unwrap();
+    tokio::time::timeout(limit, lasting).await.unwrap();
+    assert!(valid.current_user().is_none() && connect().await.is_none());
 }
 
 #[tokio::test]

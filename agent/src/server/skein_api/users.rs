@@ -1,4 +1,4 @@
-//! API handlers for registry users and repository sharing. The access rules are in
+//! API handlers for users and repository sharing. The access rules are in
 //! [`crate::server::passwords`].
 
 use api::errors::ApiError;
@@ -16,7 +16,7 @@ use crate::clock;
 use crate::objects::{Freshness, Objects, write_error};
 use crate::server::User;
 use crate::server::http::{self, Reply};
-use crate::server::passwords::{hash, owns, record_name};
+use crate::server::passwords::{NO_PASSWORD, hash, owns, record_name};
 use crate::store::{TransactionBuilder, decode_object};
 
 fn object(kind: &Kind, name: &str, spec: &Value) -> Object {
@@ -29,12 +29,17 @@ fn object(kind: &Kind, name: &str, spec: &Value) -> Object {
 
 /// Creates a user.
 pub async fn add(objects: &Objects, request: Request<Incoming>) -> Reply {
-    let NewUser { name, password, administrator } = read(request).await?;
+    let NewUser { name, password, administrator, no_password } = read(request).await?;
     let kind = typed::User::KIND;
     if let Some(why) = api::names::problem(kind.name_form, &name) {
         return Err(ApiError::BadRequest(format!("invalid user name {name:?}: {why}")));
     }
-    let spec = json!({"passwordHash": hashed(password).await?, "administrator": administrator});
+    let hash = match no_password {
+        true if password.is_empty() => NO_PASSWORD.into(),
+        true => return Err(ApiError::BadRequest("noPassword excludes a password: omit one".into())),
+        false => hashed(password).await?,
+    };
+    let spec = json!({"passwordHash": hash, "administrator": administrator});
     let key = keys::object(kind, "", &name);
     let view = objects.view(Freshness::Linearizable).await?;
     if view.get(key.as_bytes()).is_some() {

@@ -1,0 +1,224 @@
+//! The records that make client certificates revocable (docs/users.md).
+//!
+//! A certificate authenticates only while its record exists, and the record holds its groups. Records are not API
+//! objects, so no role can write one. The exception is a legacy certificate: an administrator's from before cluster
+//! version 5, which has no record. These can only be revoked together.
+
+use std::time::Duration;
+
+use api::skein_v1::{CredentialInfo, LEGACY_CREDENTIALS};
+use api::{keys, typed};
+use raft_store::{Entry, View, version};
+use serde::{Deserialize, Serialize};
+
+use super::{MASTERS, User};
+use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
+use crate::timing;
+
+/// The prefix of the records; the ID follows. A record with the ID `legacy` means that those are revoked.
+pub const PREFIX: &str = "u/";
+/// The key of [`User::extra`] under which Kubernetes identifies a credential.
+const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+/// The hex digits of a certificate's fingerprint that form its ID.
+const ID_DIGITS: usize = 16;
+/// How long a certificate that is valid in the local state waits for the leader's confirmation.
+const CONFIRMATION: Duration = Duration::from_secs(1);
+/// The most records that one new credential clears away.
+const PRUNED: usize = 32;
+
+pub fn key(id: &str) -> String {
+    format!("{PREFIX}{id}")
+}
+
+/// One credential, as stored in JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    #[serde(flatten)]
+    pub info: CredentialInfo,
+    /// The UID of its User, so that a later user of the same name does not inherit it. Empty for an administrator's.
+    pub user_uid: String,
+}
+
+impl Record {
+    fn of(entry: &Entry) -> Option<Record> {
+        serde_json::from_slice(entry.value()).ok()
+    }
+
+    fn has_user(&self, view: &View) -> bool {
+        self.user_uid.is_empty() || uid_of(view, &self.info.user).is_some_and(|uid| uid == self.user_uid)
+    }
+
+    fn is_live(&self, view: &View, now_s: i64) -> bool {
+        now_s <= self.info.expires && self.has_user(view)
+    }
+
+    /// Stores it, and deletes records that no longer authenticate anyone.
+    pub fn store(&self, view: &View) -> TransactionBuilder {
+        let dead = records(view).filter(|other| !other.is_live(view, self.info.created)).take(PRUNED);
+        let plan = dead.fold(TransactionBuilder::new(), |plan, other| plan.delete(&key(&other.info.id)));
+        plan.put(&key(&self.info.id), serde_json::json!(self).to_string())
+    }
+}
+
+fn records(view: &View) -> impl Iterator<Item = Record> {
+    view.prefix(PREFIX.as_bytes(), None).filter_map(Record::of)
+}
+
+fn user_key(name: &str) -> String {
+    keys::object(typed::User::KIND, "", name)
+}
+
+/// The UID of a User, unless it is being deleted.
+pub fn uid_of(view: &View, name: &str) -> Option<String> {
+    let user = decode_object(view.get(user_key(name).as_bytes())?).ok()?;
+    (!user.is_deleting()).then(|| user.uid().into())
+}
+
+/// The credentials that authenticate at this time, oldest first.
+pub fn live(view: &View, now_s: i64) -> Vec<CredentialInfo> {
+    let mut all: Vec<Record> = records(view).filter(|record| record.is_live(view, now_s)).collect();
+    all.sort_by_key(|record| record.info.created);
+    all.into_iter().map(|record| record.info).collect()
+}
+
+pub fn accepts_legacy(view: &View) -> bool {
+    // A node that has not received the state yet cannot know.
+    view.applied().0 > 0 && view.get(key(LEGACY_CREDENTIALS).as_bytes()).is_none()
+}
+
+pub async fn revoke(store: &Store, id: &str) -> Result<(), TransactError> {
+    let plan = match id {
+        LEGACY_CREDENTIALS => TransactionBuilder::new().put(&key(id), "{}"),
+        _ => TransactionBuilder::new().delete(&key(id)),
+    };
+    store.transact(plan.build(), None).await.map(drop)
+}
+
+/// Records that a new CA has signed no legacy certificate. If this fails, they are merely listed as accepted.
+pub async fn begin(store: &Store) {
+    let mut changes = store.subscribe().membership();
+    let raised = changes.wait_for(|view| view.version() >= version::ACCESS_CONTROL);
+    if tokio::time::timeout(timing::REQUEST_DEADLINE, raised).await.is_ok() {
+        let _ = revoke(store, LEGACY_CREDENTIALS).await;
+    }
+}
+
+/// A client certificate that the cluster's CA has signed.
+#[derive(Debug, Clone)]
+pub struct Certificate {
+    /// Its SHA-256, in hex.
+    pub fingerprint: String,
+    /// The name and groups in its subject.
+    pub subject: User,
+}
+
+impl Certificate {
+    pub fn id(&self) -> &str {
+        self.fingerprint.get(..ID_DIGITS).unwrap_or(&self.fingerprint)
+    }
+
+    /// Recorded certificates have no groups in their subject.
+    fn is_legacy(&self) -> bool {
+        self.subject.is_in(MASTERS)
+    }
+
+    /// Its user in this state. `None` if it is revoked. Does not check expiry.
+    pub fn user(&self, view: &View) -> Option<User> {
+        let mut user = self.subject.clone();
+        if self.is_legacy() {
+            accepts_legacy(view).then_some(())?;
+        } else {
+            let record = Record::of(view.get(key(self.id()).as_bytes())?)?;
+            (record.info.user == user.name && record.has_user(view)).then_some(())?;
+            (user.uid, user.groups) = (record.user_uid, record.info.groups);
+        }
+        user.extra.insert(CREDENTIAL_ID.into(), vec![format!("X509SHA256={}", self.fingerprint)]);
+        Some(user)
+    }
+
+    /// Its user after all acknowledged writes. Without a quorum, the local state decides.
+    pub async fn confirmed_user(&self, store: &Store) -> Option<User> {
+        let is_known = self.user(&store.view()).is_some();
+        let limit = if is_known { CONFIRMATION } else { timing::REQUEST_DEADLINE };
+        let _ = tokio::time::timeout(limit, store.linearizable()).await;
+        self.user(&store.view())
+    }
+
+    /// Returns once it is revoked, or its user is deleted.
+    pub async fn until_revoked(&self, store: &Store) {
+        let id = if self.is_legacy() { LEGACY_CREDENTIALS } else { self.id() };
+        let mut changes = store.subscribe().key(key(id)).key(user_key(&self.subject.name));
+        if changes.wait_for(|view| self.user(view).is_none()).await.is_err() {
+            // The store has stopped, so its last state stays in force.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::Op;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::view;
+
+    fn record(id: &str, user_uid: &str, expires: i64) -> Record {
+        let (user, groups) = ("ann".into(), vec!["staff".into()]);
+        let info = CredentialInfo { id: id.into(), user, groups, created: 50, expires, ..Default::default() };
+        Record { info, user_uid: user_uid.into() }
+    }
+
+    fn stored(record: &Record) -> (String, Vec<u8>) {
+        (key(&record.info.id), json!(record).to_string().into())
+    }
+
+    fn ann(metadata: serde_json::Value) -> (String, Vec<u8>) {
+        (user_key("ann"), json!({"kind": "User", "metadata": metadata}).to_string().into())
+    }
+
+    fn certificate(id: &str, name: &str, is_admin: bool) -> Certificate {
+        Certificate { fingerprint: id.into(), subject: User::remote(name, is_admin) }
+    }
+
+    #[test]
+    fn a_certificate_needs_its_record_and_the_user_that_it_was_issued_to() {
+        let (own, first) = (stored(&record("a", "1", 100)), ann(json!({"uid": "1"})));
+        let both = view(&[own.clone(), first.clone()]);
+        assert_eq!(certificate("a", "ann", false).user(&both).unwrap().groups, ["staff"]);
+        assert_eq!(certificate("b", "ann", false).user(&both), None);
+        assert_eq!(certificate("a", "bob", false).user(&both), None);
+        let terminating = ann(json!({"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}));
+        for entries in [
+            vec![first],
+            vec![own.clone()],
+            vec![own.clone(), ann(json!({"uid": "2"}))],
+            vec![own, terminating],
+        ] {
+            assert_eq!(certificate("a", "ann", false).user(&view(&entries)), None);
+            assert_eq!(live(&view(&entries), 0), []);
+        }
+    }
+
+    #[test]
+    fn legacy_certificates_are_revoked_together() {
+        let (admin, other) = (certificate("a", "skein-admin", true), ann(json!({})));
+        assert!(admin.user(&view(&[other])).unwrap().is_admin());
+        let revoked = view(&[(key(LEGACY_CREDENTIALS), b"{}".into())]);
+        assert_eq!((admin.user(&revoked), live(&revoked, 0)), (None, vec![]));
+    }
+
+    #[test]
+    fn a_new_record_clears_away_only_dead_ones() {
+        let old = [record("live", "1", 50), record("expired", "1", 49), record("orphan", "0", 100)];
+        let mut entries: Vec<_> = old.iter().map(stored).collect();
+        entries.extend([ann(json!({"uid": "1"})), (key(LEGACY_CREDENTIALS), b"{}".into())]);
+        let ops = record("new", "1", 100).store(&view(&entries)).build().ops;
+        let deleted: Vec<&Op> = ops.iter().filter(|op| matches!(op, Op::Delete { .. })).collect();
+        assert_eq!(
+            deleted,
+            [&Op::Delete { key: "u/expired".into() }, &Op::Delete { key: "u/orphan".into() }]
+        );
+    }
+}

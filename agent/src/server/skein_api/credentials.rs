@@ -1,0 +1,157 @@
+//! API handlers that issue kubeconfigs, and list and revoke their credentials ([`crate::access::credentials`]).
+
+use api::errors::ApiError;
+use api::skein_v1::{
+    CredentialInfo, CredentialList, KUBECONFIG_EXTENSION, KubeconfigNodes, LEGACY_CREDENTIALS, NewCredential,
+};
+use base64::Engine;
+use hyper::Request;
+use hyper::body::Incoming;
+use raft_store::{View, version};
+use serde_json::{Value, json};
+
+use super::read;
+use crate::access::credentials::{self, Certificate, Record};
+use crate::access::{Caller, MASTERS, User};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::identity::pki::{self, Credential};
+use crate::identity::roster::{self, Member};
+use crate::keyring::signing::ADMIN;
+use crate::members::leader_requests;
+use crate::mesh::wire;
+use crate::objects::{Freshness, Objects, write_error};
+use crate::server::http::{self, Reply};
+use crate::server::{ApiServer, permissions};
+
+const YEAR_S: u64 = 365 * 86_400;
+const LONGEST_S: u64 = 10 * YEAR_S;
+const MAX_GROUPS: usize = 32;
+const LONGEST_GROUP: usize = 253;
+/// The most nodes that a kubeconfig lists besides its server.
+const OTHER_SERVERS: usize = 9;
+
+/// The newest state, if every node checks the records.
+async fn state(objects: &Objects) -> Result<View, ApiError> {
+    let view = objects.view(Freshness::Linearizable).await?;
+    if view.version() < version::ACCESS_CONTROL {
+        return Err(ApiError::BadRequest(format!(
+            "revocable credentials need cluster version {}: upgrade the nodes that 'skein cluster status' lists",
+            version::ACCESS_CONTROL
+        )));
+    }
+    Ok(view)
+}
+
+/// An administrator's kubeconfig. Its certificate is a legacy one while older nodes remain.
+pub async fn for_root(server: &ApiServer, caller: &Caller) -> Reply {
+    let view = server.objects.view(Freshness::Linearizable).await?;
+    if view.version() >= version::ACCESS_CONTROL {
+        return issue(server, caller, None, NewCredential::default()).await;
+    }
+    let request = wire::Request::SignClient { user: ADMIN.into(), groups: vec![MASTERS.into()] };
+    let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
+    Ok(http::json(200, &kubeconfig(&server.cluster, &view, ADMIN, &signed)))
+}
+
+/// A kubeconfig for a user, or else for an administrator. The route has authorized impersonating the user.
+pub async fn create(
+    server: &ApiServer,
+    caller: &Caller,
+    user: Option<&str>,
+    request: Request<Incoming>,
+) -> Reply {
+    let wanted: NewCredential = read(request).await?;
+    check(user, &wanted).map_err(ApiError::BadRequest)?;
+    for group in &wanted.groups {
+        caller.authorizer.require(&caller.user, &permissions::credential_group(group)).await?;
+    }
+    issue(server, caller, user, wanted).await
+}
+
+fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredential) -> Result<(), String> {
+    let is_invalid = |group: &&String| {
+        !(1..=LONGEST_GROUP).contains(&group.len())
+            || group.contains(char::is_control)
+            || matches!(group.as_str(), "system:nodes" | "system:unauthenticated")
+    };
+    match user {
+        Some(name @ (ADMIN | "root")) => Err(format!(
+            "the name {name} is reserved for administrators in the API: add a user with another name"
+        )),
+        None if !groups.is_empty() => Err("groups need a user: add --user".into()),
+        _ if ttl_seconds.is_some_and(|ttl| !(1..=LONGEST_S).contains(&ttl)) => {
+            Err("the lifetime must be between 1 second and 3650 days".into())
+        }
+        _ if groups.len() > MAX_GROUPS => Err(format!("a credential can have at most {MAX_GROUPS} groups")),
+        _ => groups.iter().find(is_invalid).map_or(Ok(()), |group| {
+            Err(format!("a user cannot be in the group {group:?}: choose another name"))
+        }),
+    }
+}
+
+async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, wanted: NewCredential) -> Reply {
+    let view = state(&server.objects).await?;
+    let (name, user_uid, groups) = match user {
+        None => (ADMIN, String::new(), vec![MASTERS.into()]),
+        Some(name) => {
+            let missing = format!("user {name:?} not found: add it with 'skein user add {name}'");
+            (name, credentials::uid_of(&view, name).ok_or(ApiError::BadRequest(missing))?, wanted.groups)
+        }
+    };
+    let lifetime_s = wanted.ttl_seconds.unwrap_or(YEAR_S);
+    let request = wire::Request::SignCredential { user: name.into(), lifetime_s };
+    let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
+    let invalid = |error: pki::PkiError| ApiError::Internal(error.to_string());
+    let der = pki::certificate_der(&signed.certificate).map_err(invalid)?;
+    let (from, expires) = pki::validity(&der).map_err(invalid)?;
+    let certificate = Certificate { fingerprint: pki::fingerprint(&der), subject: User::default() };
+    let info = CredentialInfo {
+        id: certificate.id().into(),
+        user: name.into(),
+        groups,
+        issued_by: caller.user.name.clone(),
+        created: from + pki::BACKDATED_S,
+        expires,
+    };
+    let audited = json!({"id": info.id, "groups": info.groups, "expires": expires});
+    caller.notes().annotations.insert("skein.dev/credential".into(), audited.to_string());
+    let plan = Record { info, user_uid }.store(&view);
+    server.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
+    Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed)))
+}
+
+fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed: &Credential) -> Value {
+    let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
+    let url = |member: &Member| {
+        format!("https://{}", std::net::SocketAddr::new(member.address.ip(), member.api_port))
+    };
+    let mut others = roster::in_view(view);
+    others.retain(|member| member.name != cluster.name());
+    others.sort_by_key(|member| !view.members().voters.contains(&member.node_id()));
+    let nodes = KubeconfigNodes { servers: others.iter().take(OTHER_SERVERS).map(url).collect() };
+    json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "skein", "preferences": {},
+        "clusters": [{"name": "skein", "cluster": {
+            "server": url(&cluster.identity.member), "certificate-authority-data": encode(&cluster.identity.ca_certificate),
+            "extensions": [{"name": KUBECONFIG_EXTENSION, "extension": nodes}],
+        }}],
+        "users": [{"name": user, "user": {"client-certificate-data": encode(&signed.certificate), "client-key-data": encode(&signed.key)}}],
+        "contexts": [{"name": "skein", "context": {"cluster": "skein", "user": user}}],
+    })
+}
+
+pub async fn list(objects: &Objects) -> Reply {
+    let view = objects.view(Freshness::Linearizable).await?;
+    let items = credentials::live(&view, clock::wall().as_second());
+    http::reply(200, &CredentialList { items, accepts_legacy: credentials::accepts_legacy(&view) })
+}
+
+pub async fn revoke(objects: &Objects, id: &str) -> Reply {
+    let view = state(objects).await?;
+    if id != LEGACY_CREDENTIALS && view.get(credentials::key(id).as_bytes()).is_none() {
+        return Err(ApiError::NotFound { resource: "credentials.skein.dev".into(), name: id.into() });
+    }
+    credentials::revoke(&objects.store, id).await.map_err(write_error)?;
+    Ok(http::json(200, &json!({"id": id})))
+}

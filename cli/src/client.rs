@@ -1,9 +1,13 @@
-//! HTTP client for the agent's API on its Unix socket.
+//! HTTP client for the agent's API, on its Unix socket or through a kubeconfig.
 //!
 //! Turns failures into error messages. It does not depend on any command.
 
+pub mod kubeconfig;
+mod remote;
+
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,15 +23,22 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
+use remote::Remote;
+
 /// The number of retries while the agent is starting, and their interval.
 const TRIES: usize = 20;
 const PAUSE: Duration = Duration::from_millis(250);
+/// How long to wait for an agent to return.
+const RESTART: Duration = Duration::from_secs(20);
 
 /// A request failed or was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     #[error("{}", no_agent(path, cause))]
     NoAgent { path: PathBuf, cause: std::io::Error },
+    /// The kubeconfig is unusable, or none of its nodes can be reached. Nothing was sent.
+    #[error("{0}")]
+    Unreachable(String),
     #[error("lost the connection to the agent: {0}; the operation may have completed")]
     Broken(String),
     /// An error response. `object` is the name of the object that its `Status` is about.
@@ -44,15 +55,20 @@ fn no_agent(path: &Path, cause: &std::io::Error) -> String {
     let path = path.display();
     match cause.kind() {
         ErrorKind::PermissionDenied => format!(
-            "only root can connect to the agent at {path}: use 'sudo', or run 'skein kubeconfig --merge' as root and then use kubectl"
+            "only root can connect to the agent at {path}: use 'sudo', or save the output of 'sudo skein kubeconfig' as ~/.kube/config"
         ),
         _ => format!(
-            "cannot connect to the agent at {path}: {cause}\n  start it with 'systemctl start skein' or 'skein agent', or specify its socket with --socket. If it keeps exiting, check 'journalctl -u skein'"
+            "cannot connect to the agent at {path}: {cause}\n  start it with 'systemctl start skein' or 'skein agent', or specify its socket with --socket. If it keeps exiting, check 'journalctl -u skein'\n  to use a cluster on other machines, specify --kubeconfig"
         ),
     }
 }
 
 impl ClientError {
+    /// Whether no agent could be reached, so that further requests would fail too.
+    pub fn is_unreachable(&self) -> bool {
+        matches!(self, ClientError::NoAgent { .. } | ClientError::Unreachable(_))
+    }
+
     /// The HTTP status of an API error.
     pub fn code(&self) -> Option<u16> {
         match self {
@@ -64,10 +80,16 @@ impl ClientError {
 
 pub type Body = BoxBody<Bytes, std::io::Error>;
 
-/// A client of one agent.
+/// A client of one cluster.
 #[derive(Debug, Clone)]
-pub struct Client {
-    pub socket: PathBuf,
+pub struct Client(Transport);
+
+#[derive(Debug, Clone)]
+enum Transport {
+    Socket(PathBuf),
+    Remote(Arc<Remote>),
+    /// Why the kubeconfig cannot be used.
+    Unusable(String),
 }
 
 /// A response with its warnings.
@@ -91,19 +113,78 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
+async fn send_to_socket(path: &Path, request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
+    let stream =
+        UnixStream::connect(path).await.map_err(|cause| ClientError::NoAgent { path: path.into(), cause })?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    start(async move {
+        let _ = connection.with_upgrades().await;
+    });
+    sender.send_request(request).await.map_err(broken)
+}
+
+fn broken(error: hyper::Error) -> ClientError {
+    ClientError::Broken(error.to_string())
+}
+
 impl Client {
+    pub fn local(socket: PathBuf) -> Client {
+        Client(Transport::Socket(socket))
+    }
+
+    pub fn remote(context: Result<kubeconfig::Context, String>) -> Client {
+        Client(
+            context.map_or_else(Transport::Unusable, |context| {
+                Transport::Remote(Arc::new(Remote::new(context)))
+            }),
+        )
+    }
+
+    /// The agent's socket, unless the client uses a kubeconfig.
+    pub fn socket(&self) -> Option<&Path> {
+        match &self.0 {
+            Transport::Socket(path) => Some(path),
+            _ => None,
+        }
+    }
+
+    /// Whether the client uses a kubeconfig, so that this machine is not known to be a node.
+    pub fn is_remote(&self) -> bool {
+        self.socket().is_none()
+    }
+
+    /// The namespace of the kubeconfig's context.
+    pub fn namespace(&self) -> Option<&str> {
+        match &self.0 {
+            Transport::Remote(remote) => remote.context.namespace.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Adds the remedy to an authentication or authorization error.
+    fn with_remedy(&self, code: u16, message: String) -> String {
+        match (&self.0, code) {
+            (Transport::Remote(remote), 401) => format!(
+                "{message}: the credential in the {} is invalid, expired or revoked; ask an administrator for a new kubeconfig",
+                remote.context.title
+            ),
+            (Transport::Remote(_), 403) if message.contains("\" cannot ") => {
+                format!(
+                    "{message}\n  list your permissions with 'skein auth can-i --list', and ask an administrator for more"
+                )
+            }
+            _ => message,
+        }
+    }
+
     /// Sends a request; the response body is still to be read. An error status is returned as an error.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
-        let stream = UnixStream::connect(&self.socket)
-            .await
-            .map_err(|cause| ClientError::NoAgent { path: self.socket.clone(), cause })?;
-        let broken = |error: hyper::Error| ClientError::Broken(error.to_string());
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        start(async move {
-            let _ = connection.with_upgrades().await;
-        });
-        let response = sender.send_request(request).await.map_err(broken)?;
+        let response = match &self.0 {
+            Transport::Socket(path) => send_to_socket(path, request).await?,
+            Transport::Remote(remote) => Box::pin(remote.send(request)).await?,
+            Transport::Unusable(why) => return Err(ClientError::Unreachable(why.clone())),
+        };
         let code = response.status().as_u16();
         if code < 400 {
             return Ok(response);
@@ -117,6 +198,7 @@ impl Client {
         if status["details"]["causes"][0]["reason"] == api::errors::STARTING {
             return Err(ClientError::Starting(message));
         }
+        let message = self.with_remedy(code, message);
         Err(ClientError::Api { code, message, object: status["details"]["name"].as_str().map(String::from) })
     }
 
@@ -142,13 +224,17 @@ impl Client {
 
     /// Waits for a restarting agent, for example during an upgrade.
     pub async fn wait_for_agent(&self) -> Result<(), ClientError> {
-        for _ in 0..4 * TRIES {
+        let began = agent::clock::monotonic();
+        loop {
             match self.get("/version").await {
-                Err(ClientError::NoAgent { .. } | ClientError::Broken(_)) => tokio::time::sleep(PAUSE).await,
+                Err(ClientError::NoAgent { .. } | ClientError::Unreachable(_) | ClientError::Broken(_))
+                    if agent::clock::monotonic().duration_since(began) < RESTART =>
+                {
+                    tokio::time::sleep(PAUSE).await
+                }
                 answer => return answer.map(drop),
             }
         }
-        self.get("/version").await.map(drop)
     }
 
     /// Upgrades a connection to another protocol.

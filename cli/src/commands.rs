@@ -11,6 +11,7 @@ pub mod completion;
 mod containers;
 mod cp;
 mod create;
+mod credentials;
 mod delete;
 mod describe;
 mod diff;
@@ -42,6 +43,7 @@ mod rollout;
 mod run;
 mod set;
 mod taint;
+mod target;
 mod template;
 mod top;
 mod upgrade;
@@ -49,7 +51,6 @@ mod users;
 mod volume;
 mod wait;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
@@ -57,15 +58,15 @@ use clap::{Args, Parser, Subcommand};
 use crate::client::Client;
 use crate::output::Format;
 pub use error::CommandError;
+use error::if_allowed;
 pub use run::NOTHING_RAN;
 
 /// skein: a container cluster for Linux machines, with no control plane to operate.
 #[derive(Debug, Parser)]
 #[command(name = "skein", version, about)]
 pub struct Skein {
-    /// Path of the agent's socket.
-    #[arg(long, global = true, env = "SKEIN_SOCKET", default_value = "/run/skein/agent.sock")]
-    socket: PathBuf,
+    #[command(flatten)]
+    pub target: target::Target,
     #[command(subcommand)]
     command: Command,
 }
@@ -101,8 +102,11 @@ enum Command {
     /// Manage nodes.
     #[command(subcommand)]
     Node(cluster::Node),
-    /// Print a kubeconfig with administrator credentials.
+    /// Print a kubeconfig with a new credential, for an administrator or a user.
     Kubeconfig(kubeconfig::Kubeconfig),
+    /// List and revoke the credentials of kubeconfigs.
+    #[command(subcommand)]
+    Credential(credentials::Credential),
     /// Create or update resources from manifests.
     Apply(apply::Apply),
     /// List a container's changed files, or with -f show what 'skein apply' would change.
@@ -231,7 +235,7 @@ enum Command {
     Tag(images::Tag),
     /// Remove images.
     Rmi(images::Rmi),
-    /// Manage users of the built-in registry.
+    /// Manage users of the API and the built-in registry.
     #[command(subcommand)]
     User(users::User),
     /// Manage access to repositories in the built-in registry.
@@ -252,12 +256,12 @@ enum Command {
 const COMMIT: Option<&str> = option_env!("SKEIN_BUILD_COMMIT");
 
 /// Runs a command. If it runs a process, the exit code is that of the process.
-pub fn run(skein: Skein) -> Result<ExitCode, CommandError> {
+pub fn run(skein: Skein, client: Client) -> Result<ExitCode, CommandError> {
     if let Command::Agent(agent) = skein.command {
         return agent.run();
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(ask(Client { socket: skein.socket }, skein.command));
+    let ended = runtime.block_on(ask(client, skein.command));
     // A read of standard input may block forever.
     runtime.shutdown_background();
     ended
@@ -274,6 +278,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Cluster(cluster) => cluster.run(&client).await?,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,
+        Command::Credential(credential) => credential.run(&client).await?,
         Command::Apply(apply) => apply.run(&client).await?,
         Command::Diff(diff) => return Ok(diff.run(&client).await),
         Command::Explain(explain) => explain.run()?,

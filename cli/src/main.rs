@@ -24,7 +24,8 @@ fn main() -> ExitCode {
         Some("oci") => return runtime::oci::main(text(args)),
         _ => commands::completion::answer_a_tab(),
     }
-    let command = match parser::parse(std::env::args_os().skip(1).collect()) {
+    let arguments = || std::env::args_os().skip(1).collect();
+    let command = match parser::parse(arguments()) {
         Ok(command) => command,
         // Lets scripts distinguish an invalid flag from the container's exit code.
         Err(ParseError::Clap(error))
@@ -43,7 +44,14 @@ fn main() -> ExitCode {
         output::error(error);
         ExitCode::FAILURE
     };
-    match (commands::run(command), output::failure()) {
+    let client = match command.target.client() {
+        Ok(client) => client,
+        Err(error) => return failed(&error),
+    };
+    // The same arguments are valid with any default.
+    let command =
+        client.namespace().and_then(|own| parser::parse_in(own, arguments()).ok()).unwrap_or(command);
+    match (commands::run(command, client), output::failure()) {
         (Err(error), _) => failed(&error),
         (Ok(_), Some(failure)) => failed(&failure),
         (Ok(code), None) => code,

@@ -100,7 +100,7 @@ impl Apply {
                 Ok(applied) => {
                     println!("{} {}{note}", resources::title(object.kind, &object.name), applied.word())
                 }
-                Err(error @ ClientError::NoAgent { .. }) => return Err(error.into()),
+                Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => {
                     output::error(&format!("{}: {error}", object.source));
                     all = false;

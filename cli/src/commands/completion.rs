@@ -4,10 +4,11 @@
 //! and no error is printed.
 
 use std::ffi::OsStr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use api::kinds::{KINDS, Kind};
+use clap::FromArgMatches;
+use clap::parser::ValueSource;
 use clap::{Arg, Args, Command, CommandFactory, ValueHint};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, Shell};
@@ -15,6 +16,7 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::Value;
 
+use super::target::Target;
 use super::{CommandError, Skein, explain, images, parser};
 use crate::client::{self, Client};
 use crate::output;
@@ -153,12 +155,15 @@ impl PartialLine {
             [first, _, ..] => Kind::by_user_word(first),
             _ => None,
         };
-        let namespace = values("namespace").first().map_or("default".into(), |name| client::escape(name));
-        Some(PartialLine {
-            client: Client { socket: matches.get_one::<PathBuf>("socket")?.clone() },
-            namespace,
-            kind,
-        })
+        let mut target = Target::from_arg_matches(&matches).ok()?;
+        target.complete(&matches);
+        let client = target.client().ok()?;
+        let typed = values("namespace")
+            .first()
+            .copied()
+            .filter(|_| last.value_source("namespace") == Some(ValueSource::CommandLine));
+        let namespace = client::escape(typed.map(String::as_str).or(client.namespace()).unwrap_or("default"));
+        Some(PartialLine { client, namespace, kind })
     }
 
     fn offers(&self, meaning: Candidates, begun: &str) -> Vec<String> {

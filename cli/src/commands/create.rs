@@ -318,7 +318,7 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
                         println!("{} created", resources::title(object.kind, name));
                         continue;
                     }
-                    Err(error @ ClientError::NoAgent { .. }) => return Err(error.into()),
+                    Err(error) if error.is_unreachable() => return Err(error.into()),
                     Err(error) => format!("{}: {error}", object.source),
                 }
             }

@@ -91,7 +91,7 @@ impl Delete {
                 Ok(()) => gone.push((old, path)),
                 // Already deleted, either concurrently or with its namespace from the same file.
                 Err(ClientError::Api { code: 404, .. }) if self.all || is_within(target, &targets) => {}
-                Err(error @ ClientError::NoAgent { .. }) => return Err(error.into()),
+                Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => {
                     output::error(&error);
                     all = false;

@@ -13,7 +13,7 @@ use similar::TextDiff;
 use super::apply::{Applied, Applier, LAST_APPLIED};
 use super::files::Files;
 use super::{CommandError, Scope, resources};
-use crate::client::{Client, ClientError};
+use crate::client::Client;
 use crate::output;
 
 const DIFFERENT: u8 = 1;
@@ -62,7 +62,7 @@ impl Diff {
                     output::raw(&text);
                     worst = worst.max(if text.is_empty() { 0 } else { DIFFERENT });
                 }
-                Err(error @ ClientError::NoAgent { .. }) => return Err(error.into()),
+                Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => worst = failed(&format!("{}: {error}", object.source)),
             }
         }

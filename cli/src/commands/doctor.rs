@@ -19,15 +19,20 @@ pub struct Doctor {
 
 impl Doctor {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
-        if !nix::unistd::geteuid().is_root() {
+        if client.is_remote() && self.address.is_some() {
+            let why = "an address is checked from this machine: omit --kubeconfig and --context";
+            return Err(CommandError::Usage(why.into()));
+        }
+        if !client.is_remote() && !nix::unistd::geteuid().is_root() {
             return Err(CommandError::Environment(
-                "these checks require root: run the command with 'sudo'".into(),
+                "these checks require root: run the command with 'sudo', or check a cluster with --kubeconfig".into(),
             ));
         }
         let member = self.address.as_deref().map(super::cluster::member_at).transpose()?;
         let config = agent::Config::default();
         let mut machines = match of_members(client, false).await {
             Ok(machines) => machines,
+            Err(error) if client.is_remote() => return Err(error.into()),
             Err(error) if error.code() == Some(404) => {
                 let old = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
                 let mut machines = doctor::check_unjoined(&config, Err(old.into())).await;

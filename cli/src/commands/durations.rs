@@ -13,6 +13,13 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     Ok(whole + u64::from(span.subsec_nanos() > 0))
 }
 
+/// Like [`seconds`], and also accepts whole days, as in `30d`.
+pub fn lifetime(text: &str) -> Result<u64, String> {
+    let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
+    let parsed = days.map_or_else(|| seconds(text), |days| Ok(u64::from(days) * 86_400));
+    parsed.map_err(|_| "expected a duration such as 90m, 8h or 30d".into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::seconds;

@@ -48,3 +48,11 @@ pub enum CommandError {
     #[error("{0}")]
     Io(#[from] std::io::Error),
 }
+
+/// `None` if the user lacks the permission, for a lookup that a command can do without.
+pub fn if_allowed<T>(result: Result<T, impl Into<CommandError>>) -> Result<Option<T>, CommandError> {
+    match result.map_err(Into::into) {
+        Err(CommandError::Client(error)) if error.code() == Some(403) => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -13,8 +13,9 @@ use super::Skein;
 const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster commands",
-        "init join token cluster node cordon uncordon drain taint info doctor upgrade kubeconfig auth agent",
+        "init join token cluster node cordon uncordon drain taint info doctor upgrade agent",
     ),
+    ("Access commands", "user kubeconfig credential auth"),
     (
         "Workload commands",
         "apply create get describe delete edit patch set label annotate scale rollout diff events top explain",
@@ -25,7 +26,7 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "Image commands",
-        "build images pull push tag rmi load save history commit login logout image builder registry repository user",
+        "build images pull push tag rmi load save history commit login logout image builder registry repository",
     ),
     ("Network commands", "network expose port-forward address-pool"),
     ("Other commands", "system completion man version"),
@@ -37,7 +38,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("join", &["192.0.2.11 --token TOKEN"]),
     ("doctor", &["", "192.0.2.11"]),
     ("upgrade", &["skein_*.deb"]),
-    ("kubeconfig", &["--merge"]),
+    ("kubeconfig", &["--merge", "--user jane --ttl 30d --default-namespace shop"]),
+    ("credential revoke", &["3f9c2a7be01d4c56", "--user jane", "legacy"]),
     ("cluster backup", &["cluster.skein-backup"]),
     ("cluster restore", &["cluster.skein-backup --recovery-key key.txt"]),
     ("node drain", &["host2", "host2 --timeout 10m"]),

@@ -62,7 +62,7 @@ const TABLE: &[(&str, Hint)] = &[
     ("search", SEARCH),
     (
         "context",
-        Instead("skein connects to the local agent: run it on the node, or specify a socket with --socket"),
+        Instead("skein uses kubeconfig contexts: select one with --context, or a local agent with --socket"),
     ),
     ("system df", Instead("'skein images' lists the images with their sizes")),
     ("system events", Instead("'skein events -A' lists recent events")),

@@ -80,7 +80,7 @@ pub async fn ready(client: &Client, name: &str, when: &str) -> Result<String, Co
     match when {
         "always" => {}
         _ if known.is_some() => {
-            known.into_iter().for_each(transfer::warn_about_platform);
+            known.into_iter().for_each(|image| transfer::warn_about_platform(client, image));
             return Ok(name.into());
         }
         "never" => {

@@ -1,15 +1,16 @@
-//! `skein kubeconfig`: prints administrator credentials for kubectl, or merges them into a kubeconfig.
+//! `skein kubeconfig`: prints a kubeconfig with a new credential, or merges it into an existing one.
 //!
 //! Merging preserves other clusters, and never overwrites a different cluster of the same name.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use api::skein_v1::NewCredential;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::CommandError;
-use crate::client::Client;
+use super::{CommandError, credentials, durations};
+use crate::client::{Client, escape, kubeconfig};
 use crate::output;
 
 const CERTIFICATE: &str = "certificate-authority-data";
@@ -22,16 +23,37 @@ pub struct Kubeconfig {
     /// Name of the cluster and context in the kubeconfig.
     #[arg(long, default_value = "skein")]
     name: String,
+    /// Issue the credential to this user instead of an administrator. The context is named USER@NAME.
+    #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    user: Option<String>,
+    /// Make the credential a member of this group (repeatable).
+    #[arg(long, requires = "user")]
+    group: Vec<String>,
+    /// Lifetime of the credential, such as 8h or 30d [default: 365d].
+    #[arg(long, value_name = "DURATION", value_parser = durations::lifetime)]
+    ttl: Option<u64>,
+    /// Namespace that commands use by default in this context.
+    #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
+    default_namespace: Option<String>,
+}
+
+fn namespace(name: &str) -> Result<String, String> {
+    let problem = api::names::problem(api::names::NameForm::Label, name);
+    problem.map_or(Ok(name.into()), |why| Err(why.to_string()))
 }
 
 impl Kubeconfig {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let new = named(client.get("/skein/v1/kubeconfig").await?, &self.name);
+        let mut new = named(self.issue(client).await?, &self.name, self.user.as_deref());
+        if let Some((context, namespace)) = new.pointer_mut("/contexts/0/context").zip(self.default_namespace)
+        {
+            context["namespace"] = json!(namespace);
+        }
         if !self.merge {
             output::raw(&output::yaml(&new));
             return Ok(());
         }
-        let path = place().ok_or_else(|| {
+        let path = kubeconfig::default_paths().into_iter().next().ok_or_else(|| {
             CommandError::Environment(
                 "HOME is not set: specify the file in KUBECONFIG, for example KUBECONFIG=./kubeconfig".into(),
             )
@@ -45,25 +67,37 @@ impl Kubeconfig {
         let merged = merge(old, new).map_err(refused)?;
         write(&path, &output::yaml(&merged))
             .map_err(|cause| CommandError::File { path: path.clone(), cause })?;
-        println!("Updated {}: the current context is now \"{}\".", path.display(), self.name);
+        println!("Updated {}: the current context is now {}.", path.display(), merged["current-context"]);
         Ok(())
+    }
+
+    async fn issue(&self, client: &Client) -> Result<Value, CommandError> {
+        let path = match &self.user {
+            Some(user) => format!("/skein/v1/users/{}/credentials", escape(user)),
+            None if client.is_remote() => {
+                let why = "only root on a node can issue an administrator's kubeconfig: run the command there, or add --user";
+                return Err(CommandError::Usage(why.into()));
+            }
+            // Older agents have only this route.
+            None if self.ttl.is_none() => return Ok(client.get("/skein/v1/kubeconfig").await?),
+            None => credentials::PATH.into(),
+        };
+        let wanted = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
+        client.post(&path, &wanted).await.map_err(credentials::explained)
     }
 }
 
-/// The first file that kubectl reads.
-fn place() -> Option<PathBuf> {
-    let named = std::env::var_os("KUBECONFIG")
-        .and_then(|list| std::env::split_paths(&list).find(|path| !path.as_os_str().is_empty()));
-    named.or_else(|| std::env::home_dir().map(|home| home.join(".kube/config")))
-}
-
-fn named(mut new: Value, name: &str) -> Value {
-    let user = format!("{name}-admin");
+/// A user's entries get their own names, so that merging them keeps the administrator's.
+fn named(mut new: Value, name: &str, user: Option<&str>) -> Value {
+    let (context, user) = match user {
+        Some(user) => (format!("{user}@{name}"), format!("{user}@{name}")),
+        None => (name.into(), format!("{name}-admin")),
+    };
     for (pointer, value) in [
         ("/clusters/0/name", name),
-        ("/contexts/0/name", name),
+        ("/contexts/0/name", &context),
         ("/contexts/0/context/cluster", name),
-        ("/current-context", name),
+        ("/current-context", &context),
         ("/users/0/name", &user),
         ("/contexts/0/context/user", &user),
     ] {
@@ -158,9 +192,14 @@ mod tests {
         );
         assert_eq!(merge(merged.clone(), ours("a")).unwrap(), merged, "a second time changes nothing");
         assert!(merge(merged.clone(), ours("b")).unwrap_err().contains("--name"));
-        let both = merge(merged, named(ours("b"), "second")).unwrap();
+        let both = merge(merged, named(ours("b"), "second", None)).unwrap();
         assert_eq!(both["clusters"].as_array().unwrap().len(), 3);
         assert_eq!(both["contexts"][1]["context"], json!({"cluster": "second", "user": "second-admin"}));
+        let with_user = merge(ours("a"), named(ours("a"), "skein", Some("admin"))).unwrap();
+        assert_eq!(
+            (&with_user["users"][0], &with_user["contexts"][1]["name"]),
+            (&ours("a")["users"][0], &json!("admin@skein"))
+        );
         assert_eq!(merge(read("").unwrap(), ours("a")).unwrap(), ours("a"));
         assert!(read("a: [").is_err() && read("text").is_err());
     }

@@ -49,22 +49,24 @@ pub async fn resolve(
     Ok(targets)
 }
 
-/// The kinds that have an object of this name.
+/// The kinds that have an object of this name, among those that the user may read.
 pub async fn kinds_with_name(
     client: &Client,
     namespace: &str,
     name: &str,
     kinds: &[&'static Kind],
 ) -> Result<Vec<&'static Kind>, CommandError> {
-    let mut found = Vec::new();
+    let (mut found, mut denials) = (Vec::new(), Vec::new());
     for kind in kinds {
         match client.get(&resources::path(kind, namespace, name)).await {
             Ok(_) => found.push(*kind),
             Err(error) if error.code() == Some(404) => {}
+            Err(error) if error.code() == Some(403) => denials.push(error),
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(found)
+    let are_all_denied = denials.len() == kinds.len();
+    denials.into_iter().next().filter(|_| are_all_denied).map_or(Ok(found), |error| Err(error.into()))
 }
 
 pub fn ambiguous(name: &str, kinds: &[&Kind]) -> CommandError {

@@ -165,7 +165,10 @@ pub async fn place(
                 "'skein network create NAME' creates a network that is isolated from other containers";
             return Err(CommandError::Usage(format!("--network {word} is not supported: {instead}")));
         }
-        Some(word) => json!(find(&resources::all(client, "networks").await?, word)?.name()),
+        Some(word) => match super::if_allowed(resources::all(client, "networks").await)? {
+            Some(all) => json!(find(&all, word)?.name()),
+            None => json!(word),
+        },
     };
     Ok(())
 }

@@ -20,11 +20,32 @@ pub enum ParseError {
 
 /// Parses the arguments after the program name.
 pub fn parse(arguments: Vec<OsString>) -> Result<Skein, ParseError> {
-    let command = help::command();
+    parse_as(help::command(), arguments)
+}
+
+/// Like [`parse`], with another default for `--namespace`.
+pub fn parse_in(namespace: &str, arguments: Vec<OsString>) -> Result<Skein, ParseError> {
+    parse_as(with_namespace(help::command(), namespace.to_string().leak()), arguments)
+}
+
+fn with_namespace(command: Command, namespace: &'static str) -> Command {
+    let command = command.mut_args(|arg| match arg.get_long() {
+        Some("namespace") => arg.default_value(namespace),
+        _ => arg,
+    });
+    command.mut_subcommands(|below| with_namespace(below, namespace))
+}
+
+fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseError> {
     let (arguments, words) = reorder(arguments, &command);
     let name = OsString::from("skein");
     let parsed = command.clone().try_get_matches_from(std::iter::once(name).chain(arguments));
-    parsed.and_then(|matches| Skein::from_arg_matches(&matches)).map_err(|mut error| {
+    let parsed = parsed.and_then(|matches| {
+        let mut skein = Skein::from_arg_matches(&matches)?;
+        skein.target.complete(&matches);
+        Ok(skein)
+    });
+    parsed.map_err(|mut error| {
         if error.kind() == ErrorKind::UnknownArgument {
             drop_misleading_tips(&mut error);
         }
@@ -66,7 +87,10 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
         let is_scope = ["-n", "--namespace", "-A", "--all-namespaces"].contains(&text.as_str())
             || text.starts_with("--namespace=")
             || (text.starts_with("-n") && !text.starts_with("--"));
-        let values = usize::from(matches!(text.as_str(), "-n" | "--namespace" | "--socket"));
+        let values = usize::from(matches!(
+            text.as_str(),
+            "-n" | "--namespace" | "--socket" | "--kubeconfig" | "--context"
+        ));
         if text.starts_with('-') {
             let to = if is_scope { &mut scope } else { &mut before };
             to.extend(rest.by_ref().take(1 + values));

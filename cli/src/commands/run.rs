@@ -17,7 +17,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{CommandError, containers, exec, images, pods, resources, volume};
+use super::{CommandError, containers, exec, if_allowed, images, pods, resources, volume};
 use crate::client::Client;
 use crate::output;
 pub use placement::select_node;
@@ -86,7 +86,7 @@ pub struct Run {
     /// Recreate the container on another node if its node fails.
     #[arg(long)]
     reschedule: bool,
-    /// Node to run on, or 'any' to let the scheduler choose [default: this node].
+    /// Node to run on, or 'any' to let the scheduler choose [default: this node; with a kubeconfig, any].
     #[arg(long)]
     node: Option<String>,
     /// CPU limit, such as 1.5.
@@ -194,12 +194,14 @@ impl Run {
             is_missing: &|path| self.node.is_none() && !std::path::Path::new(path).exists(),
         };
         let mut mounts = Mounts::of_flags(self, &context).map_err(usage)?;
+        if let Some(path) = mounts.host_path().filter(|_| client.is_remote() && self.node.is_none()) {
+            return Err(usage(format!(
+                "{path} would be mounted from a node, not from this machine: choose the node with --node, or use a named volume and 'skein cp'"
+            )));
+        }
         let mut pod = pod::pod(self, &context).map_err(usage)?;
         super::network::place(client, &mut pod.0, self.network.as_deref(), &self.network_alias).await?;
-        let reference = images::ready(client, self.image(), &self.pull).await?;
-        let image = images::described_by(client, &reference).await?;
-        pod.0["spec"]["containers"][0]["image"] = json!(reference);
-        pin(&mut pod, image["Id"].as_str().unwrap_or(""));
+        let image = self.pin_image(client, &mut pod).await?;
         placement::publish(client, self, &image["Config"]["ExposedPorts"], &mut pod.0).await?;
         mounts.add_declared(&image["Config"]["Volumes"]);
         mounts.warnings().for_each(output::warn);
@@ -211,6 +213,25 @@ impl Run {
                 let _ = volume::remove_anonymous(client, &self.namespace, &pod).await;
                 Err(error)
             }
+        }
+    }
+
+    /// Pulls the image if needed, and returns its details. If the user may not, the pod's node pulls it instead.
+    async fn pin_image(&self, client: &Client, pod: &mut Object) -> Result<Value, CommandError> {
+        let lookup = async {
+            let reference = images::ready(client, self.image(), &self.pull).await?;
+            images::described_by(client, &reference).await.map(|image| (reference, image))
+        };
+        match if_allowed(lookup.await)? {
+            Some((reference, image)) => {
+                pod.0["spec"]["containers"][0]["image"] = json!(reference);
+                pin(pod, image["Id"].as_str().unwrap_or(""));
+                Ok(image)
+            }
+            None if self.publish_all => Err(CommandError::Usage(
+                "--publish-all needs the permission to inspect images: specify the ports with -p".into(),
+            )),
+            None => Ok(Value::Null),
         }
     }
 

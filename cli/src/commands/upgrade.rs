@@ -231,7 +231,7 @@ impl Upgrade {
         let line = r#"own=/own; [ -e $own ] || own=/skein; exec chroot /machine sh -c "`cat /step.sh`" step "$0" "$@" </skein 3<$own 2>&1"#;
         let container = json!({
             "name": "step", "image": image, "imagePullPolicy": "Never", "securityContext": {"privileged": true}, "volumeMounts": mounts,
-            "command": ["/bin/sh", "-c", line, client.socket.to_string_lossy(), self.timeout.to_string(), has_stand_in.to_string()],
+            "command": ["/bin/sh", "-c", line, client.socket().map(|path| path.to_string_lossy()), self.timeout.to_string(), has_stand_in.to_string()],
         });
         let spec = json!({
             "nodeName": node, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],

@@ -1,4 +1,4 @@
-//! `skein user`, `skein repository` and `skein registry`: manage access to the built-in registry.
+//! `skein user`, `skein repository` and `skein registry`: manage users and access to the built-in registry.
 //!
 //! Prompts for passwords, and installs the registry's CA certificate where other tools look for it.
 
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use api::reference::{OWN_REGISTRY, Reference};
 use api::skein_v1::{NewPassword, NewUser, RegistryInfo, Sharing};
+use api::typed::RoleBinding;
 use clap::Subcommand;
 use serde_json::Value;
 
@@ -20,14 +21,17 @@ const HOSTS: &str = "/etc/hosts";
 
 #[derive(Debug, Subcommand)]
 pub enum User {
-    /// Add a user, who owns the repositories under their username.
+    /// Add a user, who owns the repositories under their username and has no API permissions until granted.
     Add {
         /// Username.
         name: String,
         /// Read the password from standard input.
         #[arg(long)]
         password_stdin: bool,
-        /// Give the user full access to all repositories.
+        /// Set no registry password; the user logs in only with 'skein kubeconfig --user'.
+        #[arg(long, conflicts_with = "password_stdin")]
+        no_password: bool,
+        /// Give the user full access to all repositories, but no API permissions.
         #[arg(long)]
         admin: bool,
     },
@@ -41,7 +45,7 @@ pub enum User {
     },
     /// List users.
     Ls,
-    /// Remove users; their repositories are kept.
+    /// Remove users and revoke their credentials; their repositories are kept.
     Rm {
         /// Usernames.
         #[arg(required = true)]
@@ -52,12 +56,20 @@ pub enum User {
 impl User {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            User::Add { name, password_stdin, admin } => {
-                let user =
-                    NewUser { name: name.clone(), password: password(password_stdin)?, administrator: admin };
+            User::Add { name, password_stdin, no_password, admin } => {
+                let password = if no_password { String::new() } else { password(password_stdin)? };
+                let user = NewUser { name: name.clone(), password, administrator: admin, no_password };
                 client.post::<Value>("/skein/v1/users", &user).await?;
-                println!("user {name} added: log in with 'podman login {OWN_REGISTRY} -u {name}'");
-                if has_images(client, |path| path.starts_with(&format!("{name}/"))).await? {
+                match no_password {
+                    true => println!(
+                        "user {name} added: issue a credential with 'skein kubeconfig --user {name}'"
+                    ),
+                    false => {
+                        println!("user {name} added: log in with 'podman login {OWN_REGISTRY} -u {name}'")
+                    }
+                }
+                warn_about_bindings(client, &name).await;
+                if has_images(client, |path| path.starts_with(&format!("{name}/"))).await == Some(true) {
                     output::warn(&format!(
                         "repositories under {name}/ already exist: the new user now owns them"
                     ));
@@ -75,6 +87,7 @@ impl User {
                     let path = format!("{path}/{}", escape(&name));
                     client.delete::<Value>(&path).await?;
                     println!("user {name} removed");
+                    warn_about_bindings(client, &name).await;
                 }
             }
         }
@@ -113,12 +126,31 @@ async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Whether the built-in registry has an image with a matching path.
-async fn has_images(client: &Client, matches: impl Fn(&str) -> bool) -> Result<bool, CommandError> {
-    let list = client.get(&resources::kind("images")?.path(None)).await?;
+/// Bindings refer to users by name, so they outlive a user and apply to the next one.
+async fn warn_about_bindings(client: &Client, user: &str) {
+    let mut found = Vec::new();
+    for kind in ["clusterrolebinding", "rolebinding"] {
+        for binding in resources::all(client, kind).await.unwrap_or_default() {
+            if RoleBinding::of(&binding)
+                .subjects()
+                .any(|subject| subject.kind() == "User" && subject.name() == user)
+            {
+                let name = format!("{}/{}", binding.namespace(), binding.name());
+                found.push(format!("{kind} {}", name.trim_start_matches('/')));
+            }
+        }
+    }
+    if !found.is_empty() {
+        output::warn(&format!("any user named {user} has the permissions of {}", found.join(", ")));
+    }
+}
+
+/// Whether the built-in registry has an image with a matching path. `None` if the images cannot be listed.
+async fn has_images(client: &Client, matches: impl Fn(&str) -> bool) -> Option<bool> {
+    let list = client.get(&api::typed::Image::KIND.path(None)).await.ok()?;
     let images = list["items"].as_array().into_iter().flatten();
     let references = images.filter_map(|image| Reference::parse(image["spec"]["reference"].as_str()?).ok());
-    Ok(references.into_iter().any(|image| image.registry() == OWN_REGISTRY && matches(image.path())))
+    Some(references.into_iter().any(|image| image.registry() == OWN_REGISTRY && matches(image.path())))
 }
 
 #[derive(Debug, Subcommand)]
@@ -159,7 +191,7 @@ impl Repository {
         let names = |names: &[String]| if names.is_empty() { "nobody else".into() } else { names.join(", ") };
         let readers = if spec.public == Some(true) { "everybody".into() } else { names(&spec.readers) };
         println!("{repository}: read by {readers}, written by {}", names(&spec.writers));
-        if !has_images(client, |path| path == repository).await? {
+        if has_images(client, |path| path == repository).await == Some(false) {
             output::warn(&format!("repository {repository} has no images yet: check the name"));
         }
         Ok(())

@@ -130,7 +130,7 @@ pub(super) fn build_of(nodes: &Value, name: &str) -> [String; 2] {
 
 /// Warnings about the data that a reset would affect: from the agent if it runs, otherwise from its files.
 async fn preview_reset(config: &agent::Config) -> Vec<String> {
-    let client = Client { socket: config.socket() };
+    let client = Client::local(config.socket());
     match reset::preview(config).await {
         Ok(warnings) => warnings,
         Err(ResetError::AgentRuns) => match client.fetch::<ClusterStatus>(STATUS_PATH).await {

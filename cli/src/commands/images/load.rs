@@ -67,7 +67,7 @@ impl Load {
             return Err(CommandError::Input(format!("{}: the archive is empty", shown.display())));
         }
         // The archive can be read only once, so first wait until the agent has started.
-        client.get("/skein/v1/cluster").await?;
+        client.get("/version").await?;
         let size = std::fs::metadata(&shown).ok().filter(std::fs::Metadata::is_file).map(|file| file.len());
         let width = transfer::terminal().filter(|_| !self.quiet && size.is_some()).map(|(width, _)| width);
         let (mut sender, body) = Channel::<Bytes, std::io::Error>::new(8);
@@ -93,7 +93,7 @@ impl Load {
             output::raw("\r\x1b[2K");
         }
         let images = decode::<LoadedImages>(read_json(response?.into_body()).await?)?.items;
-        images.iter().for_each(transfer::warn_about_platform);
+        images.iter().for_each(|image| transfer::warn_about_platform(client, image));
         Ok(images)
     }
 }

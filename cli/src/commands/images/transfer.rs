@@ -49,7 +49,7 @@ impl Pull {
         let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
         let result =
             follow(client, &path, logins(client, &full(name)?).await?, &mut Layers::new(PULL, true)).await?;
-        warn_about_platform(&result["image"]);
+        warn_about_platform(client, &result["image"]);
         Ok(())
     }
 
@@ -69,7 +69,7 @@ impl Pull {
             let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
             let mut layers = Layers::new(PULL, self.quiet);
             let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
-            warn_about_platform(&result["image"]);
+            warn_about_platform(client, &result["image"]);
             if !self.quiet {
                 let PulledImage { image, is_new } = decode(result)?;
                 if is_new {
@@ -89,14 +89,14 @@ impl Pull {
     }
 }
 
-pub fn warn_about_platform(image: &Value) {
+pub fn warn_about_platform(client: &Client, image: &Value) {
     let spec = api::typed::ImageSpec::new(&image["spec"]);
     let present = spec.platforms().filter(|platform| !platform.digest().is_empty());
     let present: Vec<&str> = present.map(|platform| platform.architecture()).collect();
     // A node that joined later pulls its own version of an index.
     let may_follow = !spec.index().is_empty()
         && spec.platforms().all(|platform| platform.architecture() != api::ARCHITECTURE);
-    if !may_follow && !present.is_empty() && !present.contains(&api::ARCHITECTURE) {
+    if !client.is_remote() && !may_follow && !present.is_empty() && !present.contains(&api::ARCHITECTURE) {
         let (name, present) = (spec.reference(), present.join(", "));
         crate::output::warn(&format!(
             "image {name} is for {present}, but this node is {}",

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Run;
 use crate::client::Client;
 use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
-use crate::commands::{CommandError, resources};
+use crate::commands::{CommandError, if_allowed, resources};
 
 /// Above the NodePort range and Linux's ephemeral ports.
 const FREE: RangeInclusive<u16> = 61_000..=65_535;
@@ -20,11 +20,17 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 /// The node's name, or `None` to let the scheduler choose.
 pub async fn select_node(client: &Client, requested: Option<&str>) -> Result<Option<String>, CommandError> {
     let name = match requested {
+        None if client.is_remote() => return Ok(None),
         None => return Ok(Some(client.fetch::<ClusterStatus>(STATUS_PATH).await?.node)),
         Some("any") => return Ok(None),
         Some(name) => name,
     };
-    let nodes = client.get(&resources::kind("nodes")?.path(None)).await?;
+    let Some(nodes) = if_allowed(client.get(&resources::kind("nodes")?.path(None)).await)? else {
+        // A pod for a mistyped node would wait forever.
+        return Err(CommandError::Usage(
+            "--node needs the permission to list nodes: omit it, or ask an administrator for the role skein:cluster-viewer".into(),
+        ));
+    };
     let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
     match items(&nodes["items"]).find(|node| node["metadata"]["name"] == name) {
         Some(node) if items(&node["status"]["conditions"]).any(is_ready) => Ok(Some(name.into())),
@@ -50,7 +56,12 @@ pub async fn publish(
     if ports.iter().all(|port| port["hostPort"].is_number()) {
         return Ok(());
     }
-    let pods = client.get(&resources::kind("pods")?.path(None)).await?;
+    let kind = resources::kind("pods")?;
+    let pods = match if_allowed(client.get(&kind.path(None)).await)? {
+        Some(pods) => pods,
+        // The scheduler avoids the nodes on which another namespace uses the port.
+        None => client.get(&kind.path(Some(&run.namespace))).await?,
+    };
     let containers = items(&pods["items"]).flat_map(|pod| items(&pod["spec"]["containers"]));
     let all = containers.flat_map(|container| items(&container["ports"])).chain(ports.iter());
     let taken: BTreeSet<u64> = all.filter_map(|port| port["hostPort"].as_u64()).collect();

@@ -59,6 +59,14 @@ impl Mounts {
         Ok(all)
     }
 
+    /// The first path that is mounted from the node.
+    pub fn host_path(&self) -> Option<&str> {
+        self.0.iter().find_map(|mount| match &mount.source {
+            Source::Host { path, .. } => Some(path.as_str()),
+            _ => None,
+        })
+    }
+
     fn has(&self, target: &str) -> bool {
         self.0.iter().any(|mount| mount.target == target)
     }

@@ -1,0 +1,264 @@
+//! Reads the servers, the credential and the namespace of one context from kubeconfig files.
+//!
+//! Decides without any connection whether the context is a skein cluster's, so no other cluster is ever contacted.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use agent::identity::pki;
+use api::skein_v1::{KUBECONFIG_EXTENSION, KubeconfigNodes};
+use base64::Engine;
+use hyper::Uri;
+use hyper::header::HeaderValue;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde::Deserialize;
+use serde_json::Value;
+
+const REMEDY: &str = "create a kubeconfig with 'skein kubeconfig' on a node";
+/// Settings that only kubectl implements. Ignoring one would change the identity or the route.
+const UNSUPPORTED: [&str; 10] = [
+    "insecure-skip-tls-verify",
+    "proxy-url",
+    "exec",
+    "auth-provider",
+    "username",
+    "password",
+    "as",
+    "as-uid",
+    "as-groups",
+    "as-user-extra",
+];
+
+/// How to reach a cluster, and as whom.
+#[derive(Debug)]
+pub struct Context {
+    /// Names the context and its file, for messages.
+    pub title: String,
+    /// `HOST:PORT` of the kubeconfig's server, then of the other nodes.
+    pub servers: Vec<String>,
+    pub server_name: ServerName<'static>,
+    pub tls: Arc<ClientConfig>,
+    pub authorization: Option<HeaderValue>,
+    pub namespace: Option<String>,
+}
+
+/// The files that kubectl reads by default, which need not exist.
+pub fn default_paths() -> Vec<PathBuf> {
+    let named = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let named: Vec<PathBuf> =
+        std::env::split_paths(&named).filter(|path| !path.as_os_str().is_empty()).collect();
+    match named.is_empty() {
+        true => std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect(),
+        false => named,
+    }
+}
+
+/// The settings of a cluster, user or context, and the file that they are from.
+#[derive(Clone, Copy)]
+struct Entry<'a> {
+    path: &'a Path,
+    fields: &'a Value,
+}
+
+impl<'a> Entry<'a> {
+    fn text(&self, field: &str) -> Option<&'a str> {
+        self.fields[field].as_str().filter(|text| !text.is_empty())
+    }
+
+    /// The file that a field names, relative to the kubeconfig.
+    fn file(&self, field: &str) -> Result<Option<Vec<u8>>, String> {
+        let read = |name| {
+            let path = self.path.parent().unwrap_or(self.path).join(name);
+            std::fs::read(&path)
+                .map_err(|error| format!("cannot read its {field} {}: {error}", path.display()))
+        };
+        self.text(field).map(read).transpose()
+    }
+
+    fn data_or_file(&self, field: &str) -> Result<Option<Vec<u8>>, String> {
+        let Some(data) = self.text(&format!("{field}-data")) else { return self.file(field) };
+        let data: String = data.split_whitespace().collect();
+        let decoded = base64::engine::general_purpose::STANDARD.decode(data);
+        decoded.map(Some).map_err(|error| invalid(&format!("{field}-data"), error))
+    }
+
+    fn check_support(&self) -> Result<(), String> {
+        let is_set = |field: &&&str| {
+            let value = &self.fields[**field];
+            !(value.is_null() || *value == false || *value == "")
+        };
+        let found = UNSUPPORTED.iter().find(is_set);
+        found.map_or(Ok(()), |field| {
+            Err(format!("skein does not support '{field}': remove it, or use kubectl"))
+        })
+    }
+}
+
+fn invalid(field: &str, error: impl std::fmt::Display) -> String {
+    format!("invalid {field} ({error}): {REMEDY}")
+}
+
+fn parse(path: &Path) -> Result<Value, String> {
+    let failed =
+        |why: &dyn std::fmt::Display| format!("cannot read the kubeconfig {}: {why}", path.display());
+    let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+    match api::document::yaml::read(&text).into_iter().next() {
+        None => Ok(Value::Null),
+        Some(Ok((_, document))) if document.value.is_object() || document.value.is_null() => {
+            Ok(document.value)
+        }
+        Some(Ok(_)) => Err(failed(&format!("it is not a kubeconfig; {REMEDY}"))),
+        Some(Err(error)) => Err(failed(&error)),
+    }
+}
+
+/// Reads the named context, or else the current one. As in kubectl, the first file that defines a name wins.
+pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String> {
+    let documents = paths.iter().map(|path| parse(path)).collect::<Result<Vec<Value>, String>>()?;
+    let files = || paths.iter().zip(&documents).map(|(path, fields)| Entry { path, fields });
+    let shown = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+    let find = |kind: &str, name: &str| {
+        let found = files().find_map(|file| {
+            let entry =
+                file.fields[format!("{kind}s")].as_array()?.iter().find(|entry| entry["name"] == name)?;
+            Some(Entry { fields: &entry[kind], ..file })
+        });
+        found.ok_or_else(|| {
+            format!("{shown} has no {kind} {name:?}: select another context with --context, or {REMEDY}")
+        })
+    };
+    let name = context.or_else(|| files().find_map(|file| file.text("current-context")));
+    let name = name
+        .ok_or_else(|| format!("{shown} has no current context: select one with --context, or {REMEDY}"))?;
+    let context = find("context", name)?;
+    let title = format!("context {name:?} of {}", context.path.display());
+    let failed = |why: String| format!("{title}: {why}");
+    let cluster = find("cluster", context.text("cluster").unwrap_or(""))?;
+    let roots = roots(cluster).map_err(failed)?;
+    let user = find("user", context.text("user").unwrap_or(""))?;
+    cluster.check_support().and(user.check_support()).map_err(failed)?;
+    let authorization = authorization(user).map_err(failed)?;
+    // Every node's certificate has this name, whatever address or tunnel leads to it.
+    let server_name = cluster.text("tls-server-name").unwrap_or(pki::SERVER_NAME).to_string();
+    Ok(Context {
+        servers: servers(cluster).map_err(failed)?,
+        server_name: server_name.try_into().map_err(|error| failed(invalid("tls-server-name", error)))?,
+        tls: Arc::new(tls(roots, user, authorization.is_some()).map_err(failed)?),
+        authorization,
+        namespace: context.text("namespace").map(String::from),
+        title,
+    })
+}
+
+fn roots(cluster: Entry<'_>) -> Result<RootCertStore, String> {
+    let (pem, mut roots) = (cluster.data_or_file("certificate-authority")?, RootCertStore::empty());
+    let certificates = CertificateDer::pem_slice_iter(pem.as_deref().unwrap_or_default()).flatten();
+    roots.add_parsable_certificates(certificates.filter(pki::is_cluster_authority));
+    if roots.is_empty() {
+        return Err(format!(
+            "not a skein cluster, judging by its certificate authority: select another context with --context, or {REMEDY}"
+        ));
+    }
+    Ok(roots)
+}
+
+fn servers(cluster: Entry<'_>) -> Result<Vec<String>, String> {
+    let mut extensions = cluster.fields["extensions"].as_array().into_iter().flatten();
+    let others = match extensions.find(|extension| extension["name"] == KUBECONFIG_EXTENSION) {
+        Some(found) => KubeconfigNodes::deserialize(&found["extension"])
+            .map_err(|error| invalid(KUBECONFIG_EXTENSION, error))?,
+        None => KubeconfigNodes::default(),
+    };
+    let address = |url: &str| {
+        let uri =
+            url.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("https") && uri.path() == "/");
+        let address = uri.and_then(|uri| Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(443))));
+        address.ok_or_else(|| format!("invalid server {url:?}: use https://HOST:PORT"))
+    };
+    let urls = others.servers.iter().map(String::as_str);
+    std::iter::once(cluster.text("server").unwrap_or("")).chain(urls).map(address).collect()
+}
+
+fn authorization(user: Entry<'_>) -> Result<Option<HeaderValue>, String> {
+    let token = user.file("tokenFile")?.or_else(|| user.text("token").map(Into::into));
+    let Some(token) = token else { return Ok(None) };
+    let value = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
+    let mut value = value.map_err(|error| invalid("token", error))?;
+    value.set_sensitive(true);
+    Ok(Some(value))
+}
+
+fn tls(roots: RootCertStore, user: Entry<'_>, has_token: bool) -> Result<ClientConfig, String> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    let builder = builder.with_root_certificates(roots);
+    match (user.data_or_file("client-certificate")?, user.data_or_file("client-key")?) {
+        (Some(certificate), Some(key)) => {
+            let certificate = CertificateDer::from_pem_slice(&certificate);
+            let certificate = certificate.map_err(|error| invalid("client-certificate", error))?;
+            let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| invalid("client-key", error))?;
+            builder
+                .with_client_auth_cert(vec![certificate], key)
+                .map_err(|error| invalid("client-key", error))
+        }
+        (None, None) if has_token => Ok(builder.with_no_client_auth()),
+        _ => Err(format!("its user needs a token, or a client certificate with its key: {REMEDY}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Loads a context whose cluster is in a second file, and whose CA is in a third.
+    fn loaded(authority: &str, cluster: Value, user: Value) -> Result<Context, String> {
+        let directory = tempfile::tempdir().unwrap();
+        let mut cluster = json!({"name": "c", "cluster": cluster});
+        cluster["cluster"]["certificate-authority"] = json!("ca.crt");
+        let context = |namespace| json!([{"name": "x", "context": {"cluster": "c", "user": "u", "namespace": namespace}}]);
+        let first = json!({"contexts": context("first"), "users": [{"name": "u", "user": user}]});
+        let second = json!({"current-context": "x", "contexts": context("second"), "clusters": [cluster]});
+        let ca = pki::Authority::create(authority).unwrap().certificate.clone();
+        let files = [("a", first.to_string()), ("b", second.to_string()), ("ca.crt", ca)];
+        files.iter().for_each(|(name, text)| std::fs::write(directory.path().join(name), text).unwrap());
+        load(&["a", "b"].map(|name| directory.path().join(name)), None)
+    }
+
+    #[test]
+    fn files_are_merged_and_the_other_nodes_follow_the_server() {
+        let nodes =
+            json!([{"name": KUBECONFIG_EXTENSION, "extension": {"servers": ["https://[2001:db8::1]:6443"]}}]);
+        let cluster = json!({"server": "https://one.example", "extensions": nodes});
+        let context = loaded("0123abcd", cluster, json!({"token": "secret\n"})).unwrap();
+        assert_eq!(context.servers, ["one.example:443", "[2001:db8::1]:6443"]);
+        assert!(!format!("{:?}", context.authorization).contains("secret"));
+        assert_eq!(context.authorization.unwrap(), "Bearer secret");
+        assert_eq!(context.namespace.as_deref(), Some("first"));
+    }
+
+    #[test]
+    fn foreign_incomplete_and_unsupported_contexts_are_rejected() {
+        let (server, token) = (json!({"server": "https://one.example"}), json!({"token": "t"}));
+        for (authority, cluster, user, expected) in [
+            ("other", &server, &json!({"exec": {}}), "not a skein cluster"),
+            ("0123abcd", &server, &json!({"token": "t", "as": "ann"}), "does not support 'as'"),
+            ("0123abcd", &server, &json!({}), "needs a token"),
+            ("0123abcd", &server, &json!({"tokenFile": "missing"}), "cannot read its tokenFile"),
+            (
+                "0123abcd",
+                &server,
+                &json!({"client-certificate-data": "?"}),
+                "invalid client-certificate-data",
+            ),
+            ("0123abcd", &json!({"server": "http://one.example"}), &token, "use https://HOST:PORT"),
+            ("0123abcd", &json!({"server": "https://one.example/path"}), &token, "use https://HOST:PORT"),
+        ] {
+            let error = loaded(authority, cluster.clone(), user.clone()).unwrap_err();
+            assert!(error.starts_with("context \"x\" of ") && error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Sends requests over TLS to whichever node of a cluster can serve them.
+//!
+//! A read is repeated on another node if its node fails. Anything else is sent exactly once, on a connection whose
+//! node has just reported that it is ready.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{AUTHORIZATION, UPGRADE};
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::kubeconfig::Context;
+use super::{Body, ClientError, build, full, start};
+
+/// How long one node is tried alone before the next one is tried as well.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// The timeout for connecting to a node and checking its readiness. One without a quorum responds after 3 seconds.
+const SELECTION: Duration = Duration::from_secs(6);
+/// How often a node is checked while its response is pending.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long those checks may fail. Giving up on a write leaves its outcome unknown, so it waits longer.
+const READ_SILENCE: Duration = Duration::from_secs(3);
+const WRITE_SILENCE: Duration = Duration::from_secs(10);
+/// The seconds before the first TCP keep-alive, and the number of probes, a second apart, that end a silent stream.
+const KEEP_ALIVE: u32 = 5;
+const READ_ATTEMPTS: usize = 3;
+const MAX_IDLE: usize = 8;
+
+/// A connection to the server with this index.
+#[derive(Debug)]
+struct Link {
+    server: usize,
+    sender: SendRequest<Body>,
+}
+
+impl Link {
+    /// Requests a health endpoint. The inner error is the node's explanation.
+    async fn health(&mut self, path: &str) -> Result<Result<(), String>, String> {
+        let request = build(Method::GET, path).body(full("")).map_err(text)?;
+        let (head, body) = self.sender.send_request(request).await.map_err(text)?.into_parts();
+        let body = Limited::new(body, 1 << 16).collect().await.map_err(text)?.to_bytes();
+        self.sender.ready().await.map_err(text)?;
+        Ok(head.status.is_success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&body).trim().into()))
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+#[derive(Debug)]
+pub struct Remote {
+    pub context: Context,
+    /// The server that is tried first.
+    current: AtomicUsize,
+    /// Whether it has served the last request.
+    is_working: AtomicBool,
+    idle: Arc<Mutex<Vec<Link>>>,
+}
+
+impl Remote {
+    pub fn new(context: Context) -> Remote {
+        Remote {
+            context,
+            current: AtomicUsize::new(0),
+            is_working: AtomicBool::new(false),
+            idle: Arc::default(),
+        }
+    }
+
+    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
+        request.headers_mut().extend(self.context.authorization.clone().map(|value| (AUTHORIZATION, value)));
+        // A GET that upgrades the connection may run a command.
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
+            && !request.headers().contains_key(UPGRADE)
+            && request.body().size_hint().exact() == Some(0);
+        if !is_read {
+            return self.exchange(self.select().await?, request, WRITE_SILENCE).await;
+        }
+        let head = request.into_parts().0;
+        let read = |link| self.exchange(link, Request::from_parts(head.clone(), full("")), READ_SILENCE);
+        if let Some(link) = self.reuse().await
+            && let Ok(response) = read(link).await
+            && response.status() != StatusCode::SERVICE_UNAVAILABLE
+        {
+            return Ok(response);
+        }
+        for _ in 1..READ_ATTEMPTS {
+            if let Ok(response) = read(self.select().await?).await {
+                return Ok(response);
+            }
+        }
+        read(self.select().await?).await
+    }
+
+    /// A connection to the current server without a readiness check, if that server is working.
+    async fn reuse(&self) -> Option<Link> {
+        self.is_working.load(Relaxed).then_some(())?;
+        let server = self.current.load(Relaxed);
+        match self.take_idle(server) {
+            Some(link) => Some(link),
+            None => timeout(CHECK_INTERVAL, self.connect(server)).await.ok()?.ok(),
+        }
+    }
+
+    fn take_idle(&self, server: usize) -> Option<Link> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|link| link.server == server && link.sender.is_ready());
+        idle.pop()
+    }
+
+    /// The first node that is ready. Failing that, a member that is not: some requests need no quorum.
+    async fn select(&self) -> Result<Link, ClientError> {
+        let (servers, first) = (&self.context.servers, self.current.load(Relaxed));
+        let mut untried = (0..servers.len()).map(|offset| (first + offset) % servers.len());
+        let (mut probes, mut fallback, mut failures) = (FuturesUnordered::new(), None, Vec::new());
+        let chosen = loop {
+            probes.extend(untried.next().map(|server| async move {
+                let silent = |_| Err("no response".into());
+                (server, timeout(SELECTION, self.probe(server)).await.unwrap_or_else(silent))
+            }));
+            match timeout(HEAD_START, probes.next()).await {
+                Ok(Some((_, Ok((link, Ok(())))))) => break Some(link),
+                Ok(Some((_, Ok((link, Err(why)))))) if !why.contains("removed") => {
+                    fallback = fallback.or(Some(link))
+                }
+                Ok(Some((server, Ok((_, Err(why))) | Err(why)))) => {
+                    failures.push(format!("\n  {}: {why}", servers[server]))
+                }
+                Ok(None) => break fallback,
+                Err(_) => {}
+            }
+        };
+        let title = &self.context.title;
+        let link = chosen.ok_or_else(|| {
+            ClientError::Unreachable(format!(
+                "cannot reach any node of the {title}; check your network, or get a new kubeconfig if the nodes have changed:{}",
+                failures.concat()
+            ))
+        })?;
+        self.current.store(link.server, Relaxed);
+        Ok(link)
+    }
+
+    async fn probe(&self, server: usize) -> Result<(Link, Result<(), String>), String> {
+        // An idle connection may have been closed, or dropped by a NAT gateway.
+        if server == self.current.load(Relaxed)
+            && let Some(mut link) = self.take_idle(server)
+            && let Ok(Ok(readiness)) = timeout(CHECK_INTERVAL, link.health("/readyz")).await
+        {
+            return Ok((link, readiness));
+        }
+        let mut link = self.connect(server).await?;
+        let readiness = link.health("/readyz").await?;
+        Ok((link, readiness))
+    }
+
+    async fn connect(&self, server: usize) -> Result<Link, String> {
+        let Context { servers, server_name, tls, .. } = &self.context;
+        let stream = TcpStream::connect(servers[server].as_str()).await.map_err(text)?;
+        // If an option is rejected, its default stays.
+        let _ = stream.set_nodelay(true);
+        let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
+        let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &KEEP_ALIVE);
+        let _ = setsockopt(&stream, sockopt::TcpKeepInterval, &1);
+        let _ = setsockopt(&stream, sockopt::TcpKeepCount, &KEEP_ALIVE);
+        let stream =
+            TlsConnector::from(tls.clone()).connect(server_name.clone(), stream).await.map_err(text)?;
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
+        start(async move {
+            let _ = connection.with_upgrades().await;
+        });
+        Ok(Link { server, sender })
+    }
+
+    /// Sends a request once, and waits for its response for as long as the node is alive.
+    async fn exchange(
+        &self,
+        mut link: Link,
+        request: Request<Body>,
+        silence: Duration,
+    ) -> Result<Response<Incoming>, ClientError> {
+        let server = link.server;
+        let response = tokio::select! {
+            response = link.sender.send_request(request) => response.map_err(text),
+            () = self.until_silent(server, silence) => Err("the node stopped responding".into()),
+        };
+        self.is_working.store(response.is_ok(), Relaxed);
+        let response = response.map_err(|why| {
+            self.current.store((server + 1) % self.context.servers.len(), Relaxed);
+            ClientError::Broken(format!("{}: {why}", self.context.servers[server]))
+        })?;
+        // After a 401, only a new connection presents the certificate again.
+        if !matches!(response.status(), StatusCode::SWITCHING_PROTOCOLS | StatusCode::UNAUTHORIZED) {
+            self.keep(link);
+        }
+        Ok(response)
+    }
+
+    /// Keeps a connection for reuse once its response has been read.
+    fn keep(&self, mut link: Link) {
+        let idle = self.idle.clone();
+        start(async move {
+            if link.sender.ready().await.is_ok() {
+                let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+                idle.truncate(MAX_IDLE - 1);
+                idle.push(link);
+            }
+        });
+    }
+
+    /// Returns once a node has answered no check for this long. TCP alone would miss a frozen agent.
+    async fn until_silent(&self, server: usize, silence: Duration) {
+        let mut kept: Option<Link> = None;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let check = async {
+                loop {
+                    let link = match kept.take() {
+                        Some(link) => Ok(link),
+                        None => self.connect(server).await,
+                    };
+                    if let Ok(mut link) = link
+                        && link.health("/livez").await.is_ok()
+                    {
+                        return link;
+                    }
+                    sleep(HEAD_START).await;
+                }
+            };
+            let Ok(link) = timeout(silence, check).await else { return };
+            kept = Some(link);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! Tests failover against scripted nodes, with real TLS connections on the loopback interface.
+
+use agent::identity::pki::{self, Authority};
+use hyper::service::service_fn;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use tokio::net::TcpListener;
+
+use super::*;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Node {
+    Ready,
+    Refusing,
+    /// Accepts connections and never responds.
+    Frozen,
+    Removed,
+    NoQuorum,
+    /// Is ready, but closes the connection after it has received any other request.
+    Crashing,
+    /// Is ready, but responds to nothing else.
+    Freezing,
+}
+
+/// The requests other than health checks, as `NODE METHOD`.
+type Log = Arc<Mutex<Vec<String>>>;
+
+async fn respond(
+    node: Node,
+    index: usize,
+    log: Log,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, &'static str> {
+    let path = request.uri().path();
+    if !path.ends_with('z') {
+        assert_eq!(request.headers()[AUTHORIZATION], "Bearer t");
+        log.lock().unwrap().push(format!("{index} {}", request.method()));
+    }
+    let (code, body) = match (node, path) {
+        (Node::Removed, _) => (503, "not ready: this node has been removed from the cluster"),
+        (Node::NoQuorum, "/readyz") => (503, "not ready: this node cannot reach a quorum"),
+        (Node::Crashing, "/") => return Err("crashed"),
+        (Node::Freezing, "/" | "/livez") => std::future::pending().await,
+        _ => (200, "ok"),
+    };
+    Ok(Response::builder().status(code).body(full(body)).unwrap())
+}
+
+async fn cluster(nodes: &[Node]) -> (Remote, Log) {
+    let (authority, key) = (Authority::create("0123abcd").unwrap(), pki::new_key().unwrap());
+    let (request, hour) = (pki::signing_request(&key).unwrap(), Duration::from_secs(3600));
+    let certificate = authority.sign_member(&request, "node", &[], agent::clock::wall(), hour).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let server =
+        rustls::ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+    let server = server.unwrap().with_no_client_auth();
+    let server = server.with_single_cert(vec![pki::certificate_der(&certificate).unwrap()], key).unwrap();
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));
+    let (mut servers, log) = (Vec::new(), Log::default());
+    for (index, &node) in nodes.iter().enumerate() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        servers.push(socket.local_addr().unwrap().to_string());
+        let (acceptor, log) = (acceptor.clone(), log.clone());
+        if node == Node::Refusing {
+            // Keeps the port reserved.
+            std::mem::forget(socket);
+            continue;
+        }
+        let listener: TcpListener = socket.listen(16).unwrap();
+        start(async move {
+            if node == Node::Frozen {
+                std::future::pending::<()>().await;
+            }
+            while let Ok((stream, _)) = listener.accept().await {
+                let (Ok(stream), log) = (acceptor.accept(stream).await, log.clone()) else { continue };
+                let service = service_fn(move |request| respond(node, index, log.clone(), request));
+                let serving = hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service);
+                start(async { _ = serving.await });
+            }
+        });
+    }
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
+    let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let context = Context {
+        title: "test".into(),
+        servers,
+        server_name: pki::SERVER_NAME.try_into().unwrap(),
+        tls: Arc::new(tls.unwrap().with_root_certificates(roots).with_no_client_auth()),
+        authorization: "Bearer t".parse().ok(),
+        namespace: None,
+    };
+    (Remote::new(context), log)
+}
+
+/// Sends one request. Returns the error, if any, and what the nodes received.
+async fn send(nodes: &[Node], request: hyper::http::request::Builder) -> (String, Vec<String>) {
+    let (remote, log) = cluster(nodes).await;
+    let error = remote.send(request.body(full("")).unwrap()).await.err().map(text).unwrap_or_default();
+    (error, log.lock().unwrap().clone())
+}
+
+#[tokio::test]
+async fn a_request_goes_only_to_a_ready_node_without_waiting_for_the_others() {
+    let nodes = [Node::Refusing, Node::Frozen, Node::Removed, Node::NoQuorum, Node::Ready];
+    let sent = timeout(SELECTION, send(&nodes, build(Method::POST, "/"))).await.unwrap();
+    assert_eq!(sent, (String::new(), vec!["4 POST".into()]));
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_member_is_used_and_a_removed_node_never() {
+    assert_eq!(send(&[Node::Removed, Node::NoQuorum], build(Method::GET, "/")).await.1, ["1 GET"]);
+    let (error, received) = send(&[Node::Removed, Node::Refusing], build(Method::GET, "/")).await;
+    assert!(
+        received.is_empty() && error.contains("has been removed") && error.contains("refused"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_read_is_repeated_on_another_node() {
+    for failing in [Node::Crashing, Node::Freezing] {
+        let (error, received) = send(&[failing, Node::Ready], build(Method::GET, "/")).await;
+        assert_eq!((error.as_str(), received.last().unwrap().as_str()), ("", "1 GET"));
+    }
+}
+
+#[tokio::test]
+async fn a_write_or_an_upgrade_with_an_unknown_outcome_is_not_repeated() {
+    for request in
+        [build(Method::POST, "/"), build(Method::DELETE, "/"), build(Method::GET, "/").header(UPGRADE, "x")]
+    {
+        let (error, received) = send(&[Node::Crashing, Node::Crashing], request).await;
+        assert!(error.contains("may have completed") && received.len() == 1, "{error} {received:?}");
+    }
+}

@@ -131,6 +131,8 @@ mod store_stream;
 mod upgrade;
 #[path = "cluster/upgrade_command.rs"]
 mod upgrade_command;
+#[path = "cluster/users.rs"]
+mod users;
 #[path = "cluster/volumes.rs"]
 mod volumes;
 #[path = "cluster/voters.rs"]

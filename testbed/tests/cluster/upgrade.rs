@@ -2,6 +2,8 @@
 //!
 //! `scripts/released.sh` builds the old binary; `.ci/run long` does so first.
 
+#[path = "upgrade/credentials.rs"]
+mod credentials;
 #[path = "upgrade/stateful.rs"]
 mod stateful;
 
@@ -343,6 +345,16 @@ fn from_1b41fc6_doctor_reports_older_nodes_as_not_checked() {
 #[test]
 fn from_ab0409d_nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
     keeps_workloads(SECOND, |world, pods| upgrade_all(world, SECOND, pods));
+}
+
+#[test]
+fn from_1b41fc6_kubeconfigs_work_until_revoked() {
+    credentials::kubeconfigs_work_until_revoked(FIRST);
+}
+
+#[test]
+fn from_ab0409d_kubeconfigs_work_until_revoked() {
+    credentials::kubeconfigs_work_until_revoked(SECOND);
 }
 
 #[test]

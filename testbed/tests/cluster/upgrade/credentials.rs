@@ -1,0 +1,34 @@
+//! Kubeconfigs of a released build work through an upgrade, until the operator revokes them.
+
+use std::time::Duration;
+
+use super::{HOSTS, released, upgrade};
+
+pub fn kubeconfigs_work_until_revoked(release: &str) {
+    let world = released(release);
+    let run = |line: &str| world.run(0, &["sh", "-ec", line]);
+    let fails = |line: &str| world.fails(0, &["sh", "-ec", line]);
+    run("skein kubeconfig >/srv/old");
+    upgrade(&world, 0, false);
+    run("skein kubeconfig >/srv/mixed");
+    for node in world.bed.hosts() {
+        run(&format!("kubectl --kubeconfig /srv/mixed --server https://{}:6443 get nodes", node.address()));
+    }
+    for line in ["skein kubeconfig --ttl 1h", "skein credential revoke legacy"] {
+        assert!(fails(line).contains("need cluster version 5"), "{line}");
+    }
+    (1..HOSTS).for_each(|index| upgrade(&world, index, false));
+    world.until("the version is raised", || {
+        world.status(0).is_some_and(|status| status["version"]["cluster"] == 5)
+    });
+    run("skein kubeconfig >/srv/new; skein --kubeconfig /srv/mixed get nodes");
+    let listed = run("skein credential ls");
+    assert!(listed.contains("legacy") && listed.lines().count() == 3, "{listed}");
+    let watch =
+        world.host(0).spawn(["skein", "--kubeconfig", "/srv/old", "get", "nodes", "--watch"]).unwrap();
+    world.until("the watch runs", || !watch.stdout().is_empty());
+    run("skein credential revoke legacy");
+    assert!(watch.wait(Duration::from_secs(20)).unwrap().stderr.contains("revoked"));
+    assert!(fails("kubectl --kubeconfig /srv/mixed get nodes").contains("logged in"));
+    assert!(!run("skein --kubeconfig /srv/new credential ls").contains("legacy"));
+}

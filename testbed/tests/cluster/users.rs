@@ -183,7 +183,7 @@ fn a_namespace_admin_uses_the_everyday_commands(ann: &Account<'_>) {
         ("skein logs deployment/web", "ready"),
         ("skein stop -t 0 box; skein start box; skein rm -f box", "box\nbox\nbox"),
         ("skein volume ls; skein volume rm data", "data"),
-        ("COMPLETE=fish skein -- skein get deployments w", "web"),
+        ("SKEIN_COMPLETE=fish skein -- skein get deployments w", "web"),
     ] {
         ann.says(line, expected);
     }
@@ -346,7 +346,7 @@ fn the_cli_fails_over(ann: &Account<'_>) {
 
 fn a_restored_cluster_has_the_users_but_no_credentials(world: &World) {
     root(world, 0, "skein cluster backup /srv/backup");
-    [0, 2].into_iter().for_each(|node| drop(world.host(node).stop_agent(Signal::SIGKILL).unwrap()));
+    [0, 2].into_iter().for_each(|node| _ = world.host(node).stop_agent(Signal::SIGKILL).unwrap());
     std::fs::copy(world.host(0).srv_path().join("backup"), world.host(LAPTOP).srv_path().join("backup"))
         .unwrap();
     world.host(LAPTOP).start_agent().unwrap();

@@ -206,7 +206,7 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
             tokens::review(&server.tokens, kind, request).await
         }
         Route::Review(kind, namespace) => reviews::answer(kind, &namespace, caller, request).await,
-        Route::Own(rest) => skein_api::answer(server, &caller.user, &rest, request).await,
+        Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
             (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, &request).await,
             (Method::GET | Method::POST, Some("exec" | "attach")) => {

@@ -113,6 +113,8 @@ pub enum Request {
     /// To a node that can open the keyring: sign a service account token (`crate::access::tokens::issue`, JSON).
     /// From cluster version 5 on.
     SignToken(Vec<u8>),
+    /// To the leader: sign a client certificate, which the sender will record. From cluster version 5 on.
+    SignCredential { user: String, lifetime_s: u64 },
 }
 
 /// The kind of session that a client opens in a container.

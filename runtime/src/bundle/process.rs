@@ -24,7 +24,8 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
     let (spec, image) = (input.spec, input.image);
     let security = &spec.security;
     let user = user::resolve(input.root, security, &image.user)?;
-    if security.non_root && user.uid == 0 {
+    // The kernel reads the highest ID as "unchanged", which would leave the process as root.
+    if security.non_root && matches!(user.uid, 0 | u32::MAX) {
         return Err(BundleError::Root);
     }
     let nofile = NOFILE.min(input.host.nofile_hard);

@@ -124,6 +124,15 @@ fn without_a_device_filter_only_privileged_containers_get_devices_in_host_paths(
 }
 
 #[test]
+fn a_non_root_container_gets_no_id_that_leaves_it_root() {
+    for (user, is_refused) in [("0", true), ("4294967295", true), ("1000", false)] {
+        let config =
+            config_of(|spec, _| (spec.security.user, spec.security.non_root) = (Some(user.into()), true));
+        assert_eq!(matches!(config, Err(BundleError::Root)), is_refused, "{user}");
+    }
+}
+
+#[test]
 fn a_granted_capability_unlocks_its_calls() {
     let grant = |name: &str| {
         let add_capabilities = vec![name.to_owned()];

@@ -25,6 +25,7 @@ pub mod object;
 pub mod older;
 pub mod openapi;
 pub mod patch;
+pub mod pod_security;
 pub mod prefix;
 pub mod protobuf;
 pub mod quantity;

@@ -1,0 +1,289 @@
+//! The checks of the baseline and restricted Pod Security Standards, and of skein's own pod annotations.
+//!
+//! Kubernetes exempts Windows pods from some checks. skein does not: it would run such a pod on Linux.
+
+use std::collections::BTreeSet;
+
+use super::{Level, Standard, Version, Violation, all_containers};
+use crate::containers::{PIDS_LIMIT, STORAGE_EVICTION, USER};
+use crate::typed::{Container, PodTemplateSpec, SeccompType, SecurityContext};
+
+/// The highest PID limit that a pod may choose. It is below the default with any usual `kernel.pid_max`.
+const MAX_PIDS: i64 = 4096;
+const CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE SETFCAP SETGID \
+    SETPCAP SETUID SYS_CHROOT";
+const VOLUME_TYPES: &str =
+    "configMap csi downwardAPI emptyDir ephemeral image persistentVolumeClaim projected secret";
+/// Allowed values, after the minor version that added them.
+const SELINUX_TYPES: &[(u32, &str)] =
+    &[(0, "container_t container_init_t container_kvm_t"), (31, "container_engine_t")];
+const SYSCTLS: &[(u32, &str)] = &[
+    (0, "kernel.shm_rmid_forced net.ipv4.ip_local_port_range net.ipv4.ip_unprivileged_port_start"),
+    (0, "net.ipv4.ping_group_range net.ipv4.tcp_syncookies"),
+    (27, "net.ipv4.ip_local_reserved_ports"),
+    (29, "net.ipv4.tcp_fin_timeout net.ipv4.tcp_keepalive_intvl net.ipv4.tcp_keepalive_probes"),
+    (29, "net.ipv4.tcp_keepalive_time"),
+    (32, "net.ipv4.tcp_rmem net.ipv4.tcp_wmem"),
+];
+
+type Check = fn(Subject<'_>) -> Option<Violation>;
+
+/// The violations in the order in which Kubernetes reports them.
+pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
+    let subject = Subject { pod, version: standard.version };
+    let baseline = |since| standard.level >= Level::Baseline && subject.is_since(since);
+    let restricted = |since| standard.level == Level::Restricted && subject.is_since(since);
+    // A restricted check replaces the baseline check of the same field.
+    let checks: [(bool, Check); 21] = [
+        (baseline(0), app_armor),
+        (baseline(0) && !restricted(22), added_capabilities),
+        (baseline(0), host_namespaces),
+        (baseline(0) && !restricted(0), host_paths),
+        (baseline(0), host_ports),
+        (baseline(34), probe_hosts),
+        (baseline(0), privileged),
+        (baseline(0), proc_mount),
+        (baseline(0), se_linux),
+        (baseline(0) && !baseline(19), seccomp_annotations),
+        (baseline(19) && !restricted(19), unconfined_seccomp),
+        (baseline(0), sysctls),
+        (baseline(0), host_process),
+        (baseline(0), pids_limit),
+        (baseline(0), storage_eviction),
+        (restricted(8), privilege_escalation),
+        (restricted(22), dropped_capabilities),
+        (restricted(0), volume_types),
+        (restricted(0), non_root),
+        (restricted(23), root_user),
+        (restricted(19), required_seccomp),
+    ];
+    checks.into_iter().filter(|(applies, _)| *applies).filter_map(|(_, check)| check(subject)).collect()
+}
+
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    pod: PodTemplateSpec<'a>,
+    version: Version,
+}
+
+impl<'a> Subject<'a> {
+    fn is_since(self, minor: u32) -> bool {
+        self.version >= Version::Minor(minor)
+    }
+
+    fn allows(self, table: &[(u32, &str)], value: &str) -> bool {
+        table.iter().any(|(since, words)| self.is_since(*since) && has(words, value))
+    }
+
+    /// The pod's security context. The fields that it shares with a container's have the same names.
+    fn context(self) -> SecurityContext<'a> {
+        SecurityContext::new(self.pod.spec().security_context().json())
+    }
+
+    /// The containers that fail a test.
+    fn containers(self, fails: impl Fn(Container<'a>) -> bool) -> Vec<String> {
+        let failing = all_containers(self.pod).filter(|container| fails(*container));
+        failing.map(|container| format!("container {:?}", container.name())).collect()
+    }
+
+    /// The pod and the containers whose own security context fails a test.
+    fn contexts(self, fails: impl Fn(SecurityContext<'a>) -> bool) -> Vec<String> {
+        let pod = fails(self.context()).then(|| "the pod".to_string());
+        pod.into_iter().chain(self.containers(|container| fails(container.security_context()))).collect()
+    }
+
+    /// The annotations that fail a test of key and value.
+    fn annotations(self, fails: impl Fn(&str, &str) -> bool) -> Vec<String> {
+        let failing = self.pod.metadata().annotations().iter().filter(|(key, value)| fails(key, value));
+        failing.map(|(key, value)| format!("annotation {key}={value:?}")).collect()
+    }
+}
+
+fn has(words: &str, value: &str) -> bool {
+    words.split(' ').any(|word| word == value)
+}
+
+/// A violation, if there are offenders. The first few are named.
+fn report(reason: &'static str, mut offenders: Vec<String>, remedy: &str) -> Option<Violation> {
+    const NAMED: usize = 10;
+    if offenders.len() > NAMED {
+        let more = format!("and {} more", offenders.len() - NAMED);
+        offenders.splice(NAMED.., [more]);
+    }
+    (!offenders.is_empty())
+        .then(|| Violation { reason, detail: format!("{}: {remedy}", offenders.join(", ")) })
+}
+
+fn app_armor(subject: Subject<'_>) -> Option<Violation> {
+    let mut found = subject.contexts(|context| {
+        let profile = context.app_armor_profile();
+        profile.exists() && !matches!(profile.json()["type"].as_str(), Some("RuntimeDefault" | "Localhost"))
+    });
+    found.extend(subject.annotations(|key, value| {
+        key.starts_with("container.apparmor.security.beta.kubernetes.io/")
+            && !(matches!(value, "" | "runtime/default") || value.starts_with("localhost/"))
+    }));
+    let reason = if found.len() > 1 { "forbidden AppArmor profiles" } else { "forbidden AppArmor profile" };
+    report(reason, found, "use the profile RuntimeDefault or Localhost")
+}
+
+fn added_capabilities(subject: Subject<'_>) -> Option<Violation> {
+    let extra = |container| {
+        let added = Container::security_context(container).capabilities().add();
+        added.filter(|name| !has(CAPABILITIES, name))
+    };
+    let names: BTreeSet<&str> = all_containers(subject.pod).flat_map(extra).collect();
+    let remedy = format!("remove {:?} from securityContext.capabilities.add", Vec::from_iter(names));
+    report(
+        "non-default capabilities",
+        subject.containers(|container| extra(container).next().is_some()),
+        &remedy,
+    )
+}
+
+fn host_namespaces(subject: Subject<'_>) -> Option<Violation> {
+    let spec = subject.pod.spec();
+    let all =
+        [("hostNetwork", spec.host_network()), ("hostPID", spec.host_pid()), ("hostIPC", spec.host_ipc())];
+    let found = all.into_iter().filter(|(_, is_set)| *is_set).map(|(field, _)| field.to_string());
+    report("host namespaces", found.collect(), "must be false")
+}
+
+fn host_paths(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.pod.spec().volumes().filter(|volume| volume.host_path().exists());
+    let found = found.map(|volume| format!("volume {:?}", volume.name()));
+    report("hostPath volumes", found.collect(), "use a PersistentVolumeClaim or an emptyDir")
+}
+
+fn host_ports(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.containers(|container| container.ports().any(|port| port.host_port() != 0));
+    report("hostPort", found, "publish the port with a Service")
+}
+
+fn probe_hosts(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.containers(|container| {
+        let probes = [container.liveness_probe(), container.readiness_probe(), container.startup_probe()];
+        let hooks = [container.lifecycle().post_start(), container.lifecycle().pre_stop()];
+        let of_probes = probes.map(|probe| [probe.http_get().host(), probe.tcp_socket().host()]);
+        let of_hooks = hooks.map(|hook| [hook.http_get().host(), hook.tcp_socket().host()]);
+        of_probes.iter().chain(&of_hooks).flatten().any(|host| !host.is_empty())
+    });
+    report("probe or lifecycle host", found, "remove the host field of probes and hooks")
+}
+
+fn privileged(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.containers(|container| container.security_context().privileged() == Some(true));
+    report("privileged", found, "remove securityContext.privileged")
+}
+
+fn proc_mount(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.containers(|container| {
+        container.security_context().proc_mount().is_some_and(|mode| mode != "Default")
+    });
+    report("procMount", found, "remove securityContext.procMount")
+}
+
+fn se_linux(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.contexts(|context| {
+        let options = context.se_linux_options().json();
+        let field = |name: &str| options[name].as_str().filter(|text| !text.is_empty());
+        field("user").or(field("role")).is_some()
+            || field("type").is_some_and(|name| !subject.allows(SELINUX_TYPES, name))
+    });
+    report("seLinuxOptions", found, "set no user or role, and only a container type such as container_t")
+}
+
+fn seccomp_annotations(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.annotations(|key, value| {
+        let container = key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/");
+        let applies = key == "seccomp.security.alpha.kubernetes.io/pod"
+            || all_containers(subject.pod).any(|one| Some(one.name()) == container);
+        applies && !(matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/"))
+    });
+    report("seccompProfile", found, "use runtime/default")
+}
+
+fn is_unconfined(context: SecurityContext<'_>) -> bool {
+    let profile = context.seccomp_profile();
+    profile.exists() && !matches!(profile.type_(), SeccompType::RuntimeDefault | SeccompType::Localhost)
+}
+
+const SET_SECCOMP: &str = "set securityContext.seccompProfile.type to RuntimeDefault";
+
+fn unconfined_seccomp(subject: Subject<'_>) -> Option<Violation> {
+    report("seccompProfile", subject.contexts(is_unconfined), SET_SECCOMP)
+}
+
+fn required_seccomp(subject: Subject<'_>) -> Option<Violation> {
+    let is_inherited = subject.context().seccomp_profile().exists();
+    let unset = subject.containers(|one| !is_inherited && !one.security_context().seccomp_profile().exists());
+    report("seccompProfile", [subject.contexts(is_unconfined), unset].concat(), SET_SECCOMP)
+}
+
+fn sysctls(subject: Subject<'_>) -> Option<Violation> {
+    let names = subject.pod.spec().security_context().sysctls().map(|sysctl| sysctl.name());
+    let found = names.filter(|name| !subject.allows(SYSCTLS, name)).map(|name| format!("{name:?}"));
+    report("forbidden sysctls", found.collect(), "remove from securityContext.sysctls")
+}
+
+fn host_process(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.contexts(|context| context.windows_options().json()["hostProcess"] == true);
+    report("hostProcess", found, "remove securityContext.windowsOptions.hostProcess")
+}
+
+/// In Kubernetes, only a node's operator can raise this limit.
+fn pids_limit(subject: Subject<'_>) -> Option<Violation> {
+    let is_low = |value: &str| value.parse().is_ok_and(|limit: i64| (1..=MAX_PIDS).contains(&limit));
+    let found = subject.annotations(|key, value| key == PIDS_LIMIT && !is_low(value));
+    report("PID limit", found, &format!("remove it, or choose at most {MAX_PIDS}"))
+}
+
+/// An exempt pod could fill the node's disk, and others would be evicted for it.
+fn storage_eviction(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.annotations(|key, value| (key, value) == (STORAGE_EVICTION, "false"));
+    report("storage eviction exemption", found, "remove it")
+}
+
+fn privilege_escalation(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.containers(|one| one.security_context().allow_privilege_escalation() != Some(false));
+    report(
+        "allowPrivilegeEscalation != false",
+        found,
+        "set securityContext.allowPrivilegeEscalation to false",
+    )
+}
+
+fn dropped_capabilities(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.containers(|container| {
+        let capabilities = container.security_context().capabilities();
+        capabilities.drop().all(|name| name != "ALL")
+            || capabilities.add().any(|name| name != "NET_BIND_SERVICE")
+    });
+    let remedy = "set securityContext.capabilities.drop to [ALL], and add at most NET_BIND_SERVICE";
+    report("unrestricted capabilities", found, remedy)
+}
+
+fn volume_types(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.pod.spec().volumes().filter_map(|volume| {
+        let mut fields = volume.json().as_object()?.keys();
+        let source = fields.find(|field| *field != "name" && !has(VOLUME_TYPES, field))?;
+        Some(format!("{source} volume {:?}", volume.name()))
+    });
+    report("restricted volume types", found.collect(), "use a PersistentVolumeClaim or an emptyDir")
+}
+
+fn non_root(subject: Subject<'_>) -> Option<Violation> {
+    let is_inherited = subject.context().run_as_non_root().is_some();
+    let unset = subject.containers(|one| !is_inherited && one.security_context().run_as_non_root().is_none());
+    let found = [subject.contexts(|context| context.run_as_non_root() == Some(false)), unset].concat();
+    report("runAsNonRoot != true", found, "set securityContext.runAsNonRoot to true")
+}
+
+/// The user annotation overrides `runAsUser`. If another name turns out to be root, `runAsNonRoot` stops the start.
+fn root_user(subject: Subject<'_>) -> Option<Violation> {
+    let is_root = |user: &str| matches!(user, "" | "root") || user.parse() == Ok(0_u32);
+    let annotation =
+        subject.annotations(|key, value| key == USER && value.split(':').next().is_some_and(is_root));
+    let found = [subject.contexts(|context| context.run_as_user() == Some(0)), annotation].concat();
+    report("runAsUser=0", found, "choose a user other than root")
+}

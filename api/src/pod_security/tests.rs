@@ -1,0 +1,94 @@
+//! Tests of what the parity cases cannot compare with Kubernetes: skein's annotations and stored invalid labels.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+const BASELINE: Standard = Standard { level: Level::Baseline, version: Version::Latest };
+const RESTRICTED: Standard = Standard { level: Level::Restricted, version: Version::Latest };
+
+/// A pod that meets the restricted standard.
+fn pod(annotations: Value) -> Object {
+    let own = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
+    let shared = json!({"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
+    let spec = json!({"securityContext": shared, "containers": [{"name": "c", "image": "a", "securityContext": own}]});
+    Object(json!({"metadata": {"name": "p", "annotations": annotations}, "spec": spec}))
+}
+
+fn reasons(standard: Standard, pod: &Object) -> String {
+    checks::run(standard, PodTemplateSpec::of(pod))
+        .iter()
+        .map(|one| one.reason)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+#[test]
+fn skeins_annotations_do_not_get_around_a_level() {
+    for (key, value, baseline, restricted) in [
+        (containers::USER, "nobody:0", "", ""),
+        (containers::USER, "root", "", "runAsUser=0"),
+        (containers::USER, "+00:5", "", "runAsUser=0"),
+        (containers::USER, ":5", "", "runAsUser=0"),
+        (containers::PIDS_LIMIT, "100", "", ""),
+        (containers::PIDS_LIMIT, "-1", "PID limit", "PID limit"),
+        (containers::PIDS_LIMIT, "0", "PID limit", "PID limit"),
+        (containers::PIDS_LIMIT, "4097", "PID limit", "PID limit"),
+        (containers::STORAGE_EVICTION, "true", "", ""),
+        (containers::STORAGE_EVICTION, "false", "storage eviction exemption", "storage eviction exemption"),
+    ] {
+        let pod = pod(json!({key: value}));
+        assert_eq!(
+            [BASELINE, RESTRICTED].map(|one| reasons(one, &pod)),
+            [baseline, restricted],
+            "{key}={value}"
+        );
+        assert_eq!(reasons(Standard::default(), &pod), "");
+    }
+}
+
+#[test]
+fn a_pod_that_claims_windows_gets_no_exemption() {
+    let mut pod = pod(json!({}));
+    pod.set(&["spec", "os"], json!({"name": "windows"}));
+    pod.0["spec"]["containers"][0]["securityContext"]["capabilities"]["add"] = json!(["SYS_ADMIN"]);
+    assert_eq!(reasons(RESTRICTED, &pod), "unrestricted capabilities");
+    assert_eq!(
+        BASELINE.violation(PodTemplateSpec::of(&pod)).unwrap(),
+        r#"PodSecurity "baseline:latest": non-default capabilities (container "c": remove ["SYS_ADMIN"] from securityContext.capabilities.add)"#
+    );
+}
+
+#[test]
+fn an_update_is_checked_only_if_it_changes_what_runs_or_adds_a_violation() {
+    let old = pod(json!({containers::PIDS_LIMIT: "-1", containers::IMAGE: "a=sha256:1"}));
+    for (key, value, applies) in [
+        ("note", "x", false),
+        (containers::STOPPED, "10", false),
+        (containers::PIDS_LIMIT, "100", false),
+        (containers::PIDS_LIMIT, "9999", true),
+        (containers::STORAGE_EVICTION, "false", true),
+        (containers::USER, "root", true),
+        (containers::CONTAINER, "true", true),
+        (containers::IMAGE, "a=sha256:2", true),
+    ] {
+        let mut new = old.clone();
+        new.set_annotation(key, value);
+        assert_eq!(BASELINE.applies_to_update(&old, &new), applies, "{key}={value}");
+    }
+    let mut stopped = old.clone();
+    stopped.set_annotation(containers::STOPPED, "10");
+    assert!(BASELINE.applies_to_update(&stopped, &old));
+    let mut new = old.clone();
+    new.set(&["spec", "ephemeralContainers"], json!([{"name": "e", "image": "a"}]));
+    assert!(BASELINE.applies_to_update(&old, &new));
+}
+
+#[test]
+fn an_invalid_enforce_level_fails_closed() {
+    let namespace =
+        Object(json!({"metadata": {"labels": {ENFORCE[0]: "x", ENFORCE[1]: "v1.01", AUDIT[0]: "x"}}}));
+    let policy = Policy::of(&namespace);
+    assert_eq!((policy.enforce, policy.audit), (RESTRICTED, Standard::default()));
+    assert_eq!(invalid_labels(&namespace).len(), 3);
+}

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::cache::{Cached, PodRef};
 use super::key::ObjectKey;
 use super::pod::PodInfo;
-use super::replica_set::MIN_READY_SECONDS;
+use super::replica_set::{MIN_READY_SECONDS, set_replica_failure, template_rejection};
 use super::revisions::{self, History};
 use super::scheduler::{NodeInfo, pinned_node};
 use super::step::{Context, Step};
@@ -65,14 +65,19 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let history = History::read(cx, set, &mut object);
     let reconciler = Reconciler::read(cx, set, history);
     reconciler.adopt(&mut step);
+    // Old pods keep running while their replacements would be rejected.
+    let rejection = reconciler.lacks_pods().then(|| template_rejection(cx, set)).flatten();
     // Adoption changes the pod list, so the rest waits for the next step.
     if step.writes.is_empty() {
         reconciler.delete_unwanted(&mut step);
-        reconciler.create_missing(&mut step);
-        reconciler.update(&mut step);
+        if rejection.is_none() {
+            reconciler.create_missing(&mut step);
+            reconciler.update(&mut step);
+        }
     }
     reconciler.history.write(cx, |label| reconciler.pods().any(|pod| revision(pod.1) == label), &mut step);
     reconciler.write_status(&mut object, &mut step);
+    set_replica_failure(cx, set, &mut object, rejection.as_deref(), &mut step);
     if object == set.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
@@ -130,6 +135,12 @@ impl<'a> Reconciler<'a> {
 
     fn is_new(&self, pod: &PodRef<'_>) -> bool {
         revision(pod.1) == self.history.current()
+    }
+
+    /// Whether an eligible node has no active pod of the current template.
+    fn lacks_pods(&self) -> bool {
+        let is_current = |pod: &PodRef<'_>| pod.2.is_active() && self.is_new(pod);
+        self.targets.iter().any(|target| target.is_eligible && !target.pods.iter().any(is_current))
     }
 
     /// Adopts matching pods that have no controller.

@@ -18,7 +18,9 @@ use jiff::{SignedDuration, Timestamp};
 use super::cache::Cached;
 use super::conditions::{self, Condition};
 use super::key::ObjectKey;
-use super::replica_set::{unscheduled_allowance, unscheduled_limit_message};
+use super::replica_set::{
+    set_replica_failure, template_rejection, unscheduled_allowance, unscheduled_limit_message,
+};
 use super::step::{Context, Step};
 use super::{garbage, removal, template};
 use counts::Pods;
@@ -41,20 +43,21 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         return step;
     }
     let mut pods = Pods::collect(cx, job, &mut step);
-    let mut object = job.object.clone();
+    let (mut object, mut rejection) = (job.object.clone(), None);
     if outcome::finished_at(&job.object).is_some() {
         delete_active(cx, &mut pods, usize::MAX, CountAs::Uncounted, &mut step);
         delete_after_ttl(cx, key, job, &mut step);
     } else if is_live {
         tracking::start(cx, &mut object);
         update_start_time(cx, &mut object);
-        advance(cx, job, &mut object, &mut pods, &mut step);
+        rejection = advance(cx, job, &mut object, &mut pods, &mut step);
     }
     if step.writes.iter().any(|(written, _)| written == key) {
         return step;
     }
     let created = step.writes.iter().filter(|(key, _)| cx.cached(key).is_none()).count() as i64;
     write_status(&mut object, &pods, pods.active.len() as i64 + created);
+    set_replica_failure(cx, job, &mut object, rejection.as_deref(), &mut step);
     if object == job.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
@@ -91,21 +94,30 @@ fn is_suspended(job: &Object) -> bool {
     Job::of(job).spec().suspend() == Some(true)
 }
 
-fn advance(cx: &Context<'_>, job: &Cached, object: &mut Object, pods: &mut Pods<'_>, step: &mut Step) {
+/// Creates and deletes pods. Returns why Pod Security rejects those that are missing.
+fn advance(
+    cx: &Context<'_>,
+    job: &Cached,
+    object: &mut Object,
+    pods: &mut Pods<'_>,
+    step: &mut Step,
+) -> Option<String> {
     update_suspended_condition(cx, job, object, step);
     // A pod failure policy verdict must be applied now: its pod is counted only in this step.
     if pods.backlog > 0 && pods.verdict.is_none() {
-        return;
+        return None;
     }
     let outcome = outcome::recorded(object).or_else(|| outcome::evaluate(cx, object, pods, step));
     if let Some(outcome) = outcome {
         let counts_as = if outcome.is_success { CountAs::Uncounted } else { CountAs::Failed };
         delete_active(cx, pods, usize::MAX, counts_as, step);
         let is_finished = pods.active.is_empty() && pods.terminating == 0 && pods.backlog == 0;
-        return outcome.write(cx, job, object, is_finished, step);
+        outcome.write(cx, job, object, is_finished, step);
+        return None;
     }
     if is_suspended(object) {
-        return delete_active(cx, pods, usize::MAX, CountAs::Uncounted, step);
+        delete_active(cx, pods, usize::MAX, CountAs::Uncounted, step);
+        return None;
     }
     delete_active(cx, pods, pods.surplus, CountAs::Uncounted, step);
     let waits_for_termination = awaits_termination(object);
@@ -113,6 +125,7 @@ fn advance(cx: &Context<'_>, job: &Cached, object: &mut Object, pods: &mut Pods<
     let missing =
         if waits_for_termination && missing > 0 { (missing - pods.terminating).max(0) } else { missing };
     match missing {
+        1.. if let Some(rejection) = template_rejection(cx, job) => return Some(rejection),
         1.. => create(cx, job, pods, missing, step),
         0 => {}
         _ => {
@@ -121,6 +134,7 @@ fn advance(cx: &Context<'_>, job: &Cached, object: &mut Object, pods: &mut Pods<
             delete_active(cx, pods, surplus, CountAs::Uncounted, step);
         }
     }
+    None
 }
 
 fn desired_active(job: &Object, pods: &Pods<'_>) -> i64 {

@@ -33,6 +33,7 @@ mod namespace;
 mod nodes;
 mod outages;
 mod pod;
+mod pod_security;
 mod queue;
 mod removal;
 mod replica_set;

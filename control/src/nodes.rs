@@ -7,7 +7,7 @@
 mod failover;
 
 use api::typed::ConditionStatus::False;
-use api::typed::{Job, Node, Pod, PodPhase, ReplicaSet, StatefulSet, Taint};
+use api::typed::{Job, Node, Pod, PodPhase, PodTemplateSpec, ReplicaSet, StatefulSet, Taint};
 use api::{Object, containers};
 use jiff::SignedDuration;
 use serde_json::json;
@@ -16,9 +16,9 @@ use super::cache::{Cache, Cached, PodRef};
 use super::conditions::{self, Condition};
 use super::key::{MEMBERS, ObjectKey};
 use super::pod::{PodInfo, Tolerance};
-use super::removal;
 use super::step::{Context, Step};
 use super::taints;
+use super::{pod_security, removal};
 use crate::fencing::policy;
 use crate::health::{self, Health};
 use crate::volumes::anonymous;
@@ -157,6 +157,14 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
             (Decision::Abandon, _) if is_replaced && !pod.deleting => {}
             (Decision::Abandon, _) if pod.deleting => removal::remove(cx, key, cached, &mut step),
             (Decision::Abandon, _) if is_rescheduled => {
+                let namespace = cached.object.namespace();
+                if let Some(why) = pod_security::rejection(cx, namespace, PodTemplateSpec::of(&cached.object))
+                {
+                    let message = format!("Node {name} is unreachable. The container is not moved: {why}");
+                    mark_unready(cx, pod_ref, message, &mut step);
+                    return Some(step);
+                }
+                step.read_namespace(namespace);
                 let text = format!("Node {name} is unreachable: starting the container on another node");
                 step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
                 step.read(self::key(name));
@@ -180,7 +188,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
                     Decision::Abandon => Reason::Other,
                 };
                 let reason = if is_replaced || is_rescheduled { reason } else { Reason::Other };
-                mark_unready(cx, pod_ref, reason, &mut step);
+                mark_unready(cx, pod_ref, reason.explain(name), &mut step);
             }
         }
         Some(step)
@@ -189,8 +197,8 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
 }
 
 /// The node rewrites the pod's status when it returns.
-fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, reason: Reason, step: &mut Step) {
-    let (mut updated, message) = (cached.object.clone(), reason.explain(&pod.node));
+fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: String, step: &mut Step) {
+    let mut updated = cached.object.clone();
     for name in ["Ready", "ContainersReady"] {
         let condition = Condition { name, status: False, reason: "NodeLost", message: &message };
         conditions::set(&mut updated, &condition, &cx.time());

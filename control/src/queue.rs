@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use api::Object;
 use api::kinds::Kind;
+use api::pod_security::Policy;
 use api::selector::LabelSelector;
 use api::typed::{
     AddressPool, ControllerRevision, CronJob, DaemonSet, Deployment, EndpointSlice, Endpoints, Event, Image,
@@ -45,6 +46,9 @@ pub enum Work {
     DisruptionBudget(ObjectKey),
     ExpireEvents,
 }
+
+/// The kinds whose controllers create pods.
+const POD_OWNERS: [&Kind; 4] = [ReplicaSet::KIND, StatefulSet::KIND, DaemonSet::KIND, Job::KIND];
 
 /// Pending work, in order of priority.
 pub type Queue = BTreeSet<Work>;
@@ -164,6 +168,15 @@ pub fn on_change(
                 on_unreachable_nodes(cache, queue);
             }
         }
+        Namespace::ID if before.is_some() => {
+            let enforced =
+                |version: Option<&Cached>| version.map(|cached| Policy::of(&cached.object).enforce);
+            if enforced(before) != enforced(after) {
+                let kinds = POD_OWNERS.iter().flat_map(|kind| cache.in_namespace(kind, cached.object.name()));
+                queue.extend(kinds.filter_map(|(key, cached)| controller(key, cached)));
+                on_unreachable_nodes(cache, queue);
+            }
+        }
         // The Job may no longer adopt an orphaned pod that kept the tracking finalizer for it.
         Job::ID => {
             let pods = cache.orphan_pods(cached.object.namespace());
@@ -232,12 +245,7 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
         }
         Namespace::ID => queue.extend([Work::Namespace(object.name().to_string()), api_service()]),
         ReplicaSet::ID => queue_adopters(cache, &[Deployment::KIND], object, queue),
-        Pod::ID => queue_adopters(
-            cache,
-            &[ReplicaSet::KIND, StatefulSet::KIND, DaemonSet::KIND, Job::KIND],
-            object,
-            queue,
-        ),
+        Pod::ID => queue_adopters(cache, &POD_OWNERS, object, queue),
         ControllerRevision::ID => queue_adopters(cache, &[StatefulSet::KIND, DaemonSet::KIND], object, queue),
         _ => {}
     }

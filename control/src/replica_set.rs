@@ -15,7 +15,7 @@ use super::conditions::{self, Condition};
 use super::key::ObjectKey;
 use super::pod::PodInfo;
 use super::step::{Context, Step};
-use super::{garbage, nodes, queue, removal, template};
+use super::{garbage, nodes, pod_security, queue, removal, template};
 
 /// The maximum number of unscheduled pods of one owner, because even those use resources on every node. Further pods are created
 /// as these are scheduled. Tests use a lower limit.
@@ -24,6 +24,9 @@ pub const MAX_UNSCHEDULED: i64 = if cfg!(test) { 500 } else { 5_000 };
 /// The minimum seconds that a new pod must be ready before an update deletes an old one. A pod that crashes at once can briefly
 /// appear ready.
 pub const MIN_READY_SECONDS: i64 = 2;
+
+/// The condition of an owner that cannot create its pods.
+pub const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// The pod counts of an owner.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +84,11 @@ pub fn unscheduled_limit_message() -> String {
     format!("{MAX_UNSCHEDULED} pods are waiting to be scheduled: more will be created once they are")
 }
 
+/// Why Pod Security rejects the pods of an owner's template.
+pub fn template_rejection(cx: &Context<'_>, owner: &Cached) -> Option<String> {
+    pod_security::rejection(cx, owner.object.namespace(), Workload::of(&owner.object).spec().template())
+}
+
 /// Sets or clears the `ReplicaFailure` condition, and records an event when it changes.
 pub fn set_replica_failure(
     cx: &Context<'_>,
@@ -89,9 +97,9 @@ pub fn set_replica_failure(
     failure: Option<&str>,
     step: &mut Step,
 ) {
-    let Some(message) = failure else { return conditions::remove(updated, "ReplicaFailure") };
+    let Some(message) = failure else { return conditions::remove(updated, REPLICA_FAILURE) };
     let (status, reason) = (True, "FailedCreate");
-    let condition = Condition { name: "ReplicaFailure", status, reason, message };
+    let condition = Condition { name: REPLICA_FAILURE, status, reason, message };
     if conditions::set(updated, &condition, &cx.time()) {
         step.warn((set.kind, &set.object), reason, message.into());
     }
@@ -111,9 +119,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut updated = set.object.clone();
     write_status(&mut updated, counts);
     let is_below_desired = is_live && counts.active < Workload::of(&set.object).spec().replicas();
-    let limit_message = (is_below_desired && created >= unscheduled_allowance(cx, set.object.uid()))
-        .then(unscheduled_limit_message);
-    set_replica_failure(cx, set, &mut updated, limit_message.as_deref(), &mut step);
+    let is_at_limit = created >= unscheduled_allowance(cx, set.object.uid());
+    let failure = is_below_desired
+        .then(|| template_rejection(cx, set).or_else(|| is_at_limit.then(unscheduled_limit_message)));
+    set_replica_failure(cx, set, &mut updated, failure.flatten().as_deref(), &mut step);
     // A step that creates or deletes pods must write or compare the set, even if its status is unchanged.
     if updated == set.object && !step.writes.is_empty() {
         step.read(key.clone());
@@ -159,7 +168,7 @@ fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
 }
 
 fn create(cx: &Context<'_>, set: &Cached, missing: i64, step: &mut Step) -> i64 {
-    if !cx.is_namespace_active(set.object.namespace()) {
+    if !cx.is_namespace_active(set.object.namespace()) || template_rejection(cx, set).is_some() {
         return 0;
     }
     let mut created = 0;

@@ -13,6 +13,7 @@ use api::typed::{
     Pod, PodManagementPolicy, PodPhase, PodTemplateSpec, StatefulSet, StatefulSetSpec, StrategyType, Workload,
 };
 use api::validate::workload::share;
+use serde_json::Value;
 
 use super::cache::{Cached, PodRef};
 use super::key::ObjectKey;
@@ -22,7 +23,7 @@ use super::replica_set::{
 };
 use super::revisions::{self, History};
 use super::step::{Context, Step};
-use super::{garbage, nodes, queue, removal, template};
+use super::{garbage, nodes, pod_security, queue, removal, template};
 use order::{Action, Rules, Slot, State};
 
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -124,7 +125,10 @@ impl<'a> Reconciler<'a> {
         for action in order::next(&self.slots(step), self.rules()) {
             match action {
                 _ if !step.has_capacity() => break,
-                Action::Delete(ordinal) => self.remove(ordinal, step),
+                Action::Delete(ordinal) => match self.rejected_replacement(ordinal) {
+                    None => self.remove(ordinal, step),
+                    rejection => failure = rejection,
+                },
                 Action::Create(_) if allowance == 0 => failure = Some(unscheduled_limit_message()),
                 Action::Create(ordinal) => match self.create(ordinal, step) {
                     Ok(()) => allowance -= 1,
@@ -213,20 +217,11 @@ impl<'a> Reconciler<'a> {
         step.record_event((self.set.kind, &self.set.object), reason, text);
     }
 
-    /// Creates a pod with its claims. The error is the reason why it cannot be created, or `None` if it only has to wait.
-    fn create(&self, ordinal: i64, step: &mut Step) -> Result<(), Option<String>> {
+    /// The template of the pod with this ordinal, with its identity and claims.
+    fn pod_template(&self, ordinal: i64) -> Option<Value> {
         let name = format!("{}-{ordinal}", self.set.object.name());
-        let namespace = self.set.object.namespace();
-        if self.cx.cached(&ObjectKey::new(Pod::KIND, namespace, &name)).is_some() {
-            return Err(Some(format!(
-                "pod {name} exists and does not belong to this StatefulSet: delete or rename it"
-            )));
-        }
-        if !self.cx.is_namespace_active(namespace) || !claims::create(self.cx, self.set, &name, step) {
-            return Err(None);
-        }
         let target = self.target(ordinal);
-        let mut template = self.history.template(target).ok_or(None)?;
+        let mut template = self.history.template(target)?;
         let mut edit = PodTemplateSpec::edit_json(&mut template);
         for (label, value) in
             [(revisions::LABEL, target), (POD_NAME_LABEL, &name), (POD_INDEX_LABEL, &ordinal.to_string())]
@@ -239,8 +234,35 @@ impl<'a> Reconciler<'a> {
             .set_if_present(Some(self.spec().service_name()).filter(|name| !name.is_empty()));
         let volumes = claims::volumes(self.set, &name, edit.view().spec());
         edit.spec().volumes().set_json(volumes);
+        Some(template)
+    }
+
+    /// Why Pod Security would reject the replacement of an active pod, which then keeps running.
+    fn rejected_replacement(&self, ordinal: i64) -> Option<String> {
+        self.pods.get(&ordinal).filter(|pod| pod.2.is_active() && self.is_desired(ordinal))?;
+        let template = self.pod_template(ordinal)?;
+        pod_security::rejection(self.cx, self.set.object.namespace(), PodTemplateSpec::new(&template))
+    }
+
+    /// Creates a pod with its claims. The error is the reason why it cannot be created, or `None` if it only has to wait.
+    fn create(&self, ordinal: i64, step: &mut Step) -> Result<(), Option<String>> {
+        let name = format!("{}-{ordinal}", self.set.object.name());
+        let namespace = self.set.object.namespace();
+        if self.cx.cached(&ObjectKey::new(Pod::KIND, namespace, &name)).is_some() {
+            return Err(Some(format!(
+                "pod {name} exists and does not belong to this StatefulSet: delete or rename it"
+            )));
+        }
+        let template = self.pod_template(ordinal).ok_or(None)?;
+        if let Some(rejection) = pod_security::rejection(self.cx, namespace, PodTemplateSpec::new(&template))
+        {
+            return Err(Some(rejection));
+        }
+        if !self.cx.is_namespace_active(namespace) || !claims::create(self.cx, self.set, &name, step) {
+            return Err(None);
+        }
         let prefix = format!("{}-", self.set.object.name());
-        let new = template::named_pod(self.cx, self.set, edit.view(), &prefix, &name);
+        let new = template::named_pod(self.cx, self.set, PodTemplateSpec::new(&template), &prefix, &name);
         self.record_event("SuccessfulCreate", "create", &name, step);
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);

@@ -18,6 +18,7 @@ mod job_counts;
 mod jobs;
 mod placement;
 mod planning_time;
+mod pod_security;
 mod rollouts;
 mod scale;
 mod stateful_sets;

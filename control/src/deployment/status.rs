@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::Rollout;
 use super::rolling::Bounds;
 use crate::conditions::{self, Condition};
+use crate::replica_set::REPLICA_FAILURE;
 use crate::step::Step;
 
 struct Counts {
@@ -22,6 +23,7 @@ pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
     let counts = count(rollout, step);
     set_available(rollout, &counts);
     set_progressing(rollout, &counts, step);
+    copy_replica_failure(rollout);
     let mut edit = Deployment::edit(&mut rollout.object);
     let mut status = edit.status();
     status.observed_generation().set(rollout.cached.object.generation());
@@ -55,6 +57,16 @@ fn set_available(rollout: &mut Rollout<'_>, counts: &Counts) {
         false => (False, "MinimumReplicasUnavailable", "Deployment does not have minimum availability."),
     };
     set(rollout, &Condition { name: "Available", status, reason, message });
+}
+
+/// Shows why the newest set that lacks pods cannot create them.
+fn copy_replica_failure(rollout: &mut Rollout<'_>) {
+    let mut sets = rollout.sets.iter().rev().filter(|set| set.replicas() > 0);
+    let Some(failure) = sets.find_map(|set| conditions::get(&set.object, REPLICA_FAILURE)) else {
+        return conditions::remove(&mut rollout.object, REPLICA_FAILURE);
+    };
+    let (reason, message) = (failure.reason().to_string(), failure.message().to_string());
+    set(rollout, &Condition { name: REPLICA_FAILURE, status: True, reason: &reason, message: &message });
 }
 
 fn set(rollout: &mut Rollout<'_>, condition: &Condition<'_>) {

@@ -1,0 +1,16 @@
+//! Applies a namespace's enforced Pod Security standard to the pods that controllers create.
+//!
+//! A rejected pod sets no timer: its owner is reconciled again when it, or the namespace's policy, changes.
+
+use api::pod_security::Policy;
+use api::typed::PodTemplateSpec;
+use raft_store::version;
+
+use super::step::{Context, namespace_key};
+
+/// Why a pod may not be created in this namespace. The text has no generated name in it, so it is the same on
+/// every attempt.
+pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) -> Option<String> {
+    let namespace = cx.cached(&namespace_key(namespace)).filter(|_| cx.version >= version::ACCESS_CONTROL)?;
+    Some(format!("pods is forbidden: violates {}", Policy::of(&namespace.object).enforce.violation(pod)?))
+}

@@ -8,6 +8,7 @@ mod managers;
 mod overlayfs;
 mod peer;
 mod ranges;
+mod tenants;
 mod test_pods;
 mod traffic;
 
@@ -113,6 +114,7 @@ pub(crate) async fn check_cluster(
     let mut found = join_all(requests).await;
     if let Some((_, own)) = found.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
         own.extend(images(cluster));
+        own.extend(tenants::examine(&cluster.store.view()));
     }
     found
 }

@@ -6,8 +6,9 @@
 pub(crate) mod admission;
 mod budget;
 pub(crate) mod delete;
-mod guards;
+pub(crate) mod guards;
 pub(crate) mod holds;
+pub(crate) mod image_records;
 pub(crate) mod list;
 pub(crate) mod namespace;
 pub(crate) mod network;
@@ -31,6 +32,7 @@ use crate::access::Caller;
 use crate::clock;
 use crate::keyring::data_keys::KeyAccess;
 use crate::store::{Store, TransactError};
+use guards::{Repositories, Write};
 use rules::Rules;
 
 /// How recent a read must be (the request's `resourceVersion`).
@@ -58,6 +60,7 @@ pub enum Part {
     #[default]
     Main,
     Status,
+    Scale,
     /// Containers that are added to a pod while it runs.
     EphemeralContainers,
 }
@@ -113,6 +116,7 @@ const MAX_ATTEMPTS: usize = 8;
 pub struct Objects {
     pub store: Store,
     pub keys: KeyAccess,
+    pub repositories: Arc<dyn Repositories>,
     /// On whose behalf it writes. `None` for the agent itself.
     pub caller: Option<Arc<Caller>>,
 }
@@ -176,14 +180,15 @@ impl Objects {
             };
             validate::create(kind, &new)?;
             self.caller.iter().for_each(|caller| caller.notes().created = Some(new.name().into()));
-            match self.guard(kind, None, &new) {
+            let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
+            let extra = match self.guard(write, extra).await {
                 // A rejection must not rest on a stale view.
                 Err(_) if attempt == 0 => {
                     self.view(Freshness::Linearizable).await?;
                     continue;
                 }
                 checked => checked?,
-            }
+            };
             if options.dry_run {
                 return Ok(Written { object: new.with_resource_version(view.revision().0), warnings });
             }
@@ -326,8 +331,10 @@ impl Objects {
             let mut new = requested;
             admission::prepare_update(target.kind, options.part, &old, &mut new);
             let admitted = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64)
-                .and_then(|extra| validate::update(target.kind, &old, &new).map(|()| extra))
-                .and_then(|extra| self.guard(target.kind, Some(&old), &new).map(|()| extra));
+                .and_then(|extra| validate::update(target.kind, &old, &new).map(|()| extra));
+            let write =
+                Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
+            let admitted = async { self.guard(write, admitted?).await }.await;
             let extra = match admitted {
                 Err(_) if attempt == 0 => continue,
                 admitted => admitted?,

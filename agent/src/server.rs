@@ -17,6 +17,7 @@ pub(crate) mod peer_requests;
 mod permissions;
 pub mod pod_streams;
 pub(crate) mod proxy;
+mod pull_access;
 mod readiness;
 pub(crate) mod registry;
 pub(crate) mod resources;

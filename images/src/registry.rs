@@ -228,6 +228,11 @@ impl Registry {
         &self.name
     }
 
+    /// Whether any of the credentials are for this image.
+    pub fn has_credentials(&self) -> bool {
+        self.servers.iter().any(|server| !server.keys.is_empty())
+    }
+
     /// What the image's name means now: the digest of its manifest or index.
     pub async fn digest(&self) -> Result<Digest, RegistryError> {
         let said =

@@ -103,8 +103,7 @@ impl Machine for Host {
         let images = &self.builder.images;
         let fetched = async {
             // The client has already pulled the images that it could foresee, with its credentials.
-            let request =
-                pulls::PullRequest { reference: name.into(), keys: Vec::new(), anew: false, typed: true };
+            let request = pulls::PullRequest { reference: name.into(), typed: true, ..Default::default() };
             let image = match find(&images.cluster.store.view(), name) {
                 Some(image) if !platforms::is_pending(&image, api::ARCHITECTURE) => image,
                 _ => images.pull(&request).await?,

@@ -6,6 +6,7 @@ pub(crate) mod catalog;
 pub(crate) mod copies;
 pub(crate) mod manifests;
 pub(crate) mod platforms;
+pub(crate) mod private;
 pub(crate) mod progress;
 pub(crate) mod pulls;
 mod push;
@@ -21,10 +22,11 @@ use images::Digest;
 use images::{ImageStore, UnpackError};
 use raft_store::View;
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use crate::cluster::Cluster;
 use crate::objects::Objects;
+use crate::objects::image_records::by_name;
+pub use crate::objects::image_records::{has_digest, object_names};
 use crate::store::{TransactError, decode_object};
 
 /// An image operation failed.
@@ -34,6 +36,11 @@ pub enum ImageError {
         "Container image \"{reference}\" is not present with pull policy of Never: load it with 'skein image load FILE'"
     )]
     Never { reference: String },
+    #[error(
+        "image {reference} was pulled with another namespace's credentials, and this pod's were not accepted: {why}; \
+         add an imagePullSecret for it"
+    )]
+    Private { reference: String, why: String },
     #[error("image {reference} is being pulled")]
     Pulling { reference: String },
     #[error(
@@ -115,49 +122,10 @@ fn of_podman(view: &View, name: &str) -> Option<ImageError> {
     is_there.then(|| ImageError::OfPodman { name: short.into() })
 }
 
-/// The possible names of a reference's Image object, best first. Each is readable and ends in a hash of the
-/// reference. The second is for records created before references were validated.
-pub fn object_names(reference: &str) -> [String; 2] {
-    let lenient = lenient_form(reference);
-    let full =
-        Reference::parse(reference).map_or_else(|_| lenient.clone(), |reference| reference.to_string());
-    [object_name(&full), object_name(&lenient)]
-}
-
-fn lenient_form(reference: &str) -> String {
-    let (name, digest) =
-        reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
-    let (host, rest) = match name.split_once('/') {
-        Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {
-            (host.to_string(), rest.to_string())
-        }
-        Some(_) => ("docker.io".into(), name.to_string()),
-        None => ("docker.io".into(), format!("library/{name}")),
-    };
-    let last = rest.rsplit('/').next().unwrap_or("");
-    match digest {
-        Some(digest) => format!("{host}/{rest}@{digest}"),
-        None if last.contains(':') => format!("{host}/{rest}"),
-        None => format!("{host}/{rest}:latest"),
-    }
-}
-
-fn object_name(full: &str) -> String {
-    let short =
-        full.strip_prefix("docker.io/library/").or_else(|| full.strip_prefix("docker.io/")).unwrap_or(full);
-    let plain: String = short
-        .chars()
-        .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
-        .take(60)
-        .collect();
-    format!("{plain}-{}", crate::identity::pki::hex(&Sha256::digest(full.as_bytes())[..4]))
-}
-
 /// The record of an image, by its name or else by the reference's digest under any name.
 pub fn find(view: &View, reference: &str) -> Option<Object> {
-    let keys = object_names(reference).map(|name| keys::object(images(), "", &name));
-    if let Some(entry) = keys.iter().find_map(|key| view.get(key.as_bytes())) {
-        return decode_object(entry).ok();
+    if let Some(image) = by_name(view, reference) {
+        return Some(image);
     }
     let reference = Reference::parse(reference).ok()?;
     let digest = reference.digest()?;
@@ -200,12 +168,6 @@ pub fn is_built_locally(image: &Object) -> bool {
         .iter()
         .any(|start| Image::of(image).spec().reference().starts_with(start));
     is_plain && Image::of(image).spec().built()
-}
-
-/// Whether this is the digest of the image, of its index, or of its manifest for another architecture.
-fn has_digest(image: &Object, digest: &str) -> bool {
-    let spec = Image::of(image).spec();
-    [spec.digest(), spec.index()].contains(&digest) || spec.platforms().any(|entry| entry.digest() == digest)
 }
 
 fn blobs_of(image: &Object) -> Result<Vec<(Digest, u64)>, ImageError> {

@@ -1,31 +1,97 @@
-//! Checks of a valid object that depend on who writes it.
+//! Checks of a valid object that depend on its namespace's policy or on who writes it.
+//!
+//! Pod Security applies to every user. The other checks keep a user who is not an administrator from reaching
+//! beyond their roles (docs/multi-tenancy.md). They look only at what a write adds, so whatever is stored stays usable.
 
-use api::Object;
+mod images;
+mod ingresses;
+mod networks;
+pub(crate) mod pod_security;
+
+use std::sync::Arc;
+
 use api::errors::ApiError;
 use api::kinds::Kind;
+use api::typed::{PodTemplateSpec, Service};
+use api::{Object, keys};
+use raft_store::View;
 
-use super::Objects;
-use crate::access::{Caller, escalation, policy};
+use super::{Objects, Part, namespace};
+use crate::access::{Attributes, Caller, escalation, policy};
+use crate::store::{TransactionBuilder, shared_object};
+pub use images::Repositories;
 
-impl Objects {
-    /// Decides whether the caller may store `new`. The agent's own writes have no caller.
-    pub(super) fn guard(&self, kind: &Kind, old: Option<&Object>, new: &Object) -> Result<(), ApiError> {
-        match &self.caller {
-            Some(caller) if !caller.user.is_admin() => check_escalation(caller, kind, old, new),
-            _ => Ok(()),
-        }
+/// One attempt to store an object.
+#[derive(Clone, Copy)]
+pub(super) struct Write<'a> {
+    pub view: &'a View,
+    pub kind: &'static Kind,
+    pub part: Part,
+    pub old: Option<&'a Object>,
+    pub new: &'a Object,
+}
+
+impl<'a> Write<'a> {
+    fn denied(self, why: String) -> ApiError {
+        ApiError::Denied { resource: self.kind.resource(), name: self.new.name().into(), why }
+    }
+
+    /// The pod or pod template, before and after.
+    fn templates(self) -> Option<(Option<PodTemplateSpec<'a>>, PodTemplateSpec<'a>)> {
+        let template = |object| api::pod_security::template(self.kind, object);
+        Some((self.old.and_then(template), template(self.new)?))
+    }
+
+    /// An object in the same namespace.
+    fn sibling(self, kind: &Kind, name: &str) -> Option<Arc<Object>> {
+        shared_object(self.view.get(keys::object(kind, self.new.namespace(), name).as_bytes())?)
     }
 }
 
-fn check_escalation(
-    caller: &Caller,
-    kind: &Kind,
-    old: Option<&Object>,
-    new: &Object,
-) -> Result<(), ApiError> {
+impl Objects {
+    /// Decides whether the caller may make this write, and adds what the decision rests on to its transaction. The
+    /// agent's own writes have no caller.
+    pub(super) async fn guard(
+        &self,
+        write: Write<'_>,
+        mut plan: TransactionBuilder,
+    ) -> Result<TransactionBuilder, ApiError> {
+        let Some(caller) = &self.caller else { return Ok(plan) };
+        pod_security::check(caller, write)?;
+        // A creation compares its namespace anyway.
+        if write.old.is_some() && (write.templates().is_some() || write.kind == Service::KIND) {
+            let key = keys::object(namespace::kind(), "", write.new.namespace());
+            plan = plan.expect_unchanged(&key, write.view.get(key.as_bytes()));
+        }
+        if caller.user.is_admin() {
+            return Ok(plan);
+        }
+        check_escalation(caller, write)?;
+        networks::check(caller, write)?;
+        self.check_images(caller, write).await?;
+        ingresses::check(caller, write, plan)
+    }
+}
+
+fn check_escalation(caller: &Caller, Write { kind, old, new, .. }: Write<'_>) -> Result<(), ApiError> {
     if !policy::KINDS.contains(&kind) {
         return Ok(());
     }
     let grant = escalation::grant(&caller.authorizer.policy(), &caller.user, kind, old, new)?;
     grant.map_or(Ok(()), |grant| grant.check(&caller.user, kind, new.name()))
+}
+
+/// Whether the caller has the verb `use` on a cluster-wide object. A RoleBinding does not count, or a wildcard role
+/// in one namespace would grant them all.
+fn may_use(caller: &Caller, kind: &Kind, name: &str) -> bool {
+    caller.may(&Attributes::kind("use", kind).named("", name))
+}
+
+fn namespace_in(view: &View, name: &str) -> Option<Arc<Object>> {
+    shared_object(view.get(keys::object(namespace::kind(), "", name).as_bytes())?)
+}
+
+/// The objects of a kind, in one namespace or in all.
+fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
+    view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
 }

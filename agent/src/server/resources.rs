@@ -94,6 +94,7 @@ pub(super) fn options(resource: &Resource, query: &Query) -> Result<WriteOptions
     };
     let part = match resource.subresource.as_deref() {
         Some("status") => Part::Status,
+        Some("scale") => Part::Scale,
         Some("ephemeralcontainers") => Part::EphemeralContainers,
         _ => Part::Main,
     };

@@ -94,7 +94,8 @@ pub(super) async fn start(
         pods: attached(&runtime, &addresses, config).await,
     };
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
-    let objects = Objects { store: store.clone(), keys: keyring.clone(), caller: None };
+    let repositories = Arc::new(crate::server::passwords::Passwords::default());
+    let objects = Objects { store: store.clone(), keys: keyring.clone(), repositories, caller: None };
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),

@@ -61,7 +61,7 @@ impl Key {
     }
 
     /// Whether it is for this path of this registry.
-    pub(super) fn fits(&self, registry: &str, path: &str) -> bool {
+    pub fn fits(&self, registry: &str, path: &str) -> bool {
         let (host, prefix) = self.place.split_once('/').unwrap_or((&self.place, ""));
         let (patterns, parts) = (host.split(['.', ':']), registry.split(['.', ':']));
         let is_host = patterns.clone().count() == parts.clone().count()

@@ -18,6 +18,7 @@ use tracing::warn;
 use crate::clock;
 use crate::node::images::{Images, copies, images, object_names};
 use crate::objects::holds;
+use crate::objects::image_records::{PULLED_BY, UNTAGGED};
 use crate::store::TransactionBuilder;
 
 /// Interval between two passes while no image changes.
@@ -103,7 +104,7 @@ pub fn digest_reference(name: &str, digest: &str) -> String {
         Ok(name) if name.registry() != OWN_REGISTRY => {
             format!("{}/{}@{digest}", name.registry(), name.path())
         }
-        _ => format!("localhost/untagged@{digest}"),
+        _ => format!("{UNTAGGED}{digest}"),
     }
 }
 
@@ -114,6 +115,7 @@ pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
     let mut record = image.clone();
     let created = image.meta().creation_timestamp().as_str();
     record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created}));
+    record.edit_meta().annotations().key(PULLED_BY).set_if_present(image.annotation(PULLED_BY));
     Image::edit(&mut record).spec().reference().set(&reference);
     (keys::object(images(), "", &name), record)
 }

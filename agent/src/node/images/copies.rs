@@ -33,6 +33,7 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::mesh::wire::{self, Request, Response};
 use crate::mesh::{Class, MeshError};
+use crate::objects::image_records::PULLED_BY;
 use crate::store::{Store, TransactionBuilder};
 use repair::{is_placed, place};
 
@@ -289,16 +290,17 @@ pub async fn keep_and_record(
     image: &Loaded,
     is_built: bool,
 ) -> Result<Object, ImageError> {
-    keep_and_record_with(images, reference, image, is_built, &[]).await
+    keep_and_record_with(images, reference, image, is_built, &[], None).await
 }
 
-/// The same for an image whose index was searched for these architectures.
+/// The same for an image whose index was searched for these architectures, perhaps with a namespace's credentials.
 pub(super) async fn keep_and_record_with(
     images: &Images,
     reference: &str,
     image: &Loaded,
     is_built: bool,
     searched: &[String],
+    pulled_by: Option<&str>,
 ) -> Result<Object, ImageError> {
     let (mut spec, blobs) = spec_of(reference, image, is_built);
     let mut entries = Vec::new();
@@ -318,7 +320,7 @@ pub(super) async fn keep_and_record_with(
     loop {
         let placed = place(images, &blobs, holders).await;
         holders = placed.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
-        let (object, revision) = record(&images.cluster.store, reference, &spec, &holders).await?;
+        let (object, revision) = record(&images.cluster.store, reference, &spec, &holders, pulled_by).await?;
         if is_placed(&images.cluster, &holders, revision).await {
             return Ok(object);
         }
@@ -367,14 +369,16 @@ async fn record(
     reference: &str,
     spec: &Value,
     holders: &[String],
+    pulled_by: Option<&str>,
 ) -> Result<(Object, Revision), ImageError> {
     let [name, _] = object_names(reference);
     let key = keys::object(images(), "", &name);
-    let object = Object(json!({
+    let mut object = Object(json!({
         "apiVersion": images().api_version(), "kind": "Image",
         "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall())},
         "spec": spec, "status": {"holders": holders},
     }));
+    object.edit_meta().annotations().key(PULLED_BY).set_if_present(pulled_by);
     // The last load of a name wins, as with a tag.
     let revision = store.transact(TransactionBuilder::new().put(&key, object.to_vec()).build(), None).await?;
     Ok((object, revision))

@@ -33,7 +33,7 @@ use crate::mesh::wire::{Request, Response};
 const SILENT_MS: u64 = 60_000;
 
 /// The image to pull, and the credentials for it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullRequest {
     pub reference: String,
     pub keys: Vec<Key>,
@@ -42,6 +42,9 @@ pub struct PullRequest {
     /// A user requested the pull, and may just have fixed what made the registry unreachable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub typed: bool,
+    /// The namespace whose pull secrets the credentials are from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
 }
 
 impl PullRequest {
@@ -240,7 +243,10 @@ impl Images {
             }
             let first = others.remove(0);
             let loaded = Loaded { others, ..first };
-            let image = keep_and_record_with(self, &reference.to_string(), &loaded, false, &wanted).await?;
+            let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
+            let image =
+                keep_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
+                    .await?;
             info!(image = %reference, took_ms = clock::millis() - began, "pulled");
             Ok(image)
         };

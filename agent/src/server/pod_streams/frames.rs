@@ -41,6 +41,9 @@ pub(crate) async fn exec(
         [cwd, user] => SessionMode::ExecWith { args, stdin, tty, env, cwd, user },
     };
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
+    if query.get("user").is_some() {
+        crate::objects::guards::pod_security::check_exec_user(&access.cluster.store.view(), namespace, name)?;
+    }
     let session = sessions::begin(access, place, mode).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::mesh::wire::{Request, Response};
 use crate::node::worker::pods;
+use crate::objects::guards::pod_security;
 use crate::objects::{Freshness, Target, write_error};
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
@@ -41,6 +42,9 @@ pub async fn answer(access: &PodAccess, namespace: &str, name: &str, verb: &str,
             return Err(ApiError::BadRequest(format!(
                 "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
             )));
+        }
+        if matches!(verb, "start" | "restart") {
+            pod_security::check_start(&view, &pod)?;
         }
         let mut new = pod.without_resource_version();
         change(&mut new);

@@ -162,8 +162,13 @@ async fn pull(
     with_progress: bool,
     request: Request<Incoming>,
 ) -> Reply {
-    let pull_request =
-        PullRequest { reference: reference.into(), keys: keys(request).await?, anew: true, typed: true };
+    let pull_request = PullRequest {
+        reference: reference.into(),
+        keys: keys(request).await?,
+        anew: true,
+        typed: true,
+        namespace: None,
+    };
     let known = images::find(&images.cluster.store.view(), reference);
     let pulling = {
         let (images, pull_request) = (images.clone(), pull_request.clone());

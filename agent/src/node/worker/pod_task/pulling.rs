@@ -6,10 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::typed::{Container, Image, Pod, PullPolicy, Secret};
+use api::typed::{Container, Image, Pod, PullPolicy};
 use api::{Object, containers};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use images::Digest;
 use images::registry::Key;
 use tokio::task::{JoinError, JoinHandle};
@@ -20,11 +18,12 @@ use crate::events::Report;
 use crate::node::disks::pinned::digest_reference;
 use crate::node::images::copies::is_lost;
 use crate::node::images::pulls::PullRequest;
-use crate::node::images::{ImageError, find, is_built_locally, named, platforms};
+use crate::node::images::{ImageError, find, has_digest, is_built_locally, named, platforms, private};
 use crate::node::worker::dependencies::pull_secrets;
 use crate::node::worker::fields::first_container;
 use crate::node::worker::status::{self, Reason};
 use crate::objects::holds;
+use crate::objects::image_records::keys_of;
 
 /// The back-off after the first failed pull. It doubles with each further failure.
 const WAIT_MS: u64 = 10_000;
@@ -38,6 +37,8 @@ const SLICE: Duration = Duration::from_secs(1);
 pub(super) struct Pulling {
     running: BTreeMap<String, Pull>,
     failed: BTreeMap<String, Failure>,
+    /// Failed proofs of access to the cluster's copy, by the name in its record.
+    denied: BTreeMap<String, Failure>,
 }
 
 struct Pull {
@@ -67,11 +68,15 @@ impl Pulling {
     }
 
     fn failed(&mut self, request: PullRequest, why: &str, now: u64) {
-        let before = self.failed.get(&request.reference).filter(|failure| failure.request == request);
-        let wait = before.map_or(WAIT_MS, |failure| (failure.wait * 2).min(WAIT_MAX_MS));
-        let failure = Failure { why: why.into(), wait, until: now + wait, request };
-        self.failed.insert(failure.request.reference.clone(), failure);
+        back_off(&mut self.failed, request, why, now);
     }
+}
+
+fn back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why: &str, now: u64) {
+    let before = failures.get(&request.reference).filter(|failure| failure.request == request);
+    let wait = before.map_or(WAIT_MS, |failure| (failure.wait * 2).min(WAIT_MAX_MS));
+    let failure = Failure { why: why.into(), wait, until: now + wait, request };
+    failures.insert(failure.request.reference.clone(), failure);
 }
 
 impl PodTask {
@@ -196,6 +201,7 @@ impl PodTask {
         image: &Object,
         policy: PullPolicy<'_>,
     ) -> Result<Digest, ImageError> {
+        self.check_access(pod, image).await?;
         let spec = Image::of(image).spec();
         let mut completed = None;
         if policy != PullPolicy::Never && platforms::is_pending(image, api::ARCHITECTURE) {
@@ -216,6 +222,36 @@ impl PodTask {
                 .send_later(&self.cluster);
         }
         Ok(digest)
+    }
+
+    /// Fails if the image is another tenant's. A pod that has already run it may restart.
+    async fn check_access(&mut self, pod: &Object, image: &Object) -> Result<(), ImageError> {
+        if !private::needs_proof(&self.cluster.store.view(), image, pod.namespace()) {
+            return Ok(());
+        }
+        let state = self.host.runtime.pod(&self.uid).await;
+        if state
+            .iter()
+            .flat_map(|state| &state.containers)
+            .any(|one| has_digest(image, &one.image.to_string()))
+        {
+            return Ok(());
+        }
+        let reference = Image::of(image).spec().reference();
+        let private = |why| ImageError::Private { reference: reference.into(), why };
+        let request = PullRequest {
+            reference: reference.into(),
+            keys: self.pull_keys(pod).await.0,
+            ..Default::default()
+        };
+        let last = self.pulling.denied.get(reference);
+        if let Some(last) = last.filter(|last| last.request == request && clock::millis() < last.until) {
+            return Err(private(last.why.clone()));
+        }
+        let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
+        proof
+            .inspect_err(|why| back_off(&mut self.pulling.denied, request, why, clock::millis()))
+            .map_err(private)
     }
 
     /// Pulls the image, unless it is in back-off. Must be called again while the pull is in flight.
@@ -263,7 +299,8 @@ impl PodTask {
             (known.is_some(), known.map(|known| Image::of(known).spec().digest().to_string()));
         named(reference)?;
         let (keys, useless) = self.pull_keys(pod).await;
-        let request = PullRequest { reference: reference.into(), keys, anew, typed: false };
+        let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
+        let request = PullRequest { reference: reference.into(), keys, anew, typed: false, namespace };
         if let Some(error) = self.pulling.refuses(&request, clock::millis()) {
             return Err(error);
         }
@@ -323,22 +360,13 @@ impl PodTask {
     }
 }
 
-/// The registry credentials in a Secret, in either of the two formats.
-fn keys_of(secret: &Object) -> Option<Vec<Key>> {
-    let read = |name: &str| STANDARD.decode(Secret::of(secret).data().get(name)?).ok();
-    match read(".dockerconfigjson") {
-        Some(config) => Key::of_config(&config).ok(),
-        None => Key::of_old_config(&read(".dockercfg")?).ok(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn failed_pulls_back_off_unless_the_credentials_change() {
-        let request = |anew| PullRequest { reference: "a:1".into(), keys: Vec::new(), anew, typed: false };
+        let request = |anew| PullRequest { reference: "a:1".into(), anew, ..Default::default() };
         let mut pulling = Pulling::default();
         assert!(pulling.refuses(&request(false), 0).is_none());
         pulling.failed(request(false), "gone", 0);

@@ -1,0 +1,176 @@
+//! Finds namespaces in which a user who is not an administrator could become root on a node.
+
+use std::collections::BTreeMap;
+
+use api::kinds::Kind;
+use api::pod_security::{self, ENFORCE, Level};
+use api::typed::{self, ClusterRoleBinding, Namespace, RoleBinding};
+use api::{Object, keys};
+use raft_store::{View, version};
+
+use super::Finding;
+use crate::access::policy::{Binding, Policy};
+use crate::access::rules::Rule;
+use crate::access::{Attributes, User};
+use crate::store::decode_object;
+
+const TOPIC: &str = "pod security";
+/// The API groups and resources whose writers decide what runs.
+const WORKLOADS: [(&str, &str); 3] = [
+    ("", "pods pods/ephemeralcontainers"),
+    ("apps", "daemonsets deployments replicasets statefulsets"),
+    ("batch", "cronjobs jobs"),
+];
+
+/// A binding that gives a non-administrator one of the permissions in question.
+struct Grant {
+    binding: Binding,
+    subject: String,
+    runs_pods: bool,
+    /// The rules that allow updates of Namespace objects.
+    relabels: Vec<Rule>,
+}
+
+pub fn examine(view: &View) -> Vec<Finding> {
+    if view.version() < version::ACCESS_CONTROL {
+        return Vec::new();
+    }
+    findings(view)
+}
+
+/// One note for each binding. Those in the namespace itself are named first.
+fn findings(view: &View) -> Vec<Finding> {
+    let grants = grants(view);
+    let mut exposed: BTreeMap<(usize, bool), Vec<String>> = BTreeMap::new();
+    for namespace in all(view, Namespace::KIND).iter().filter(|namespace| !namespace.is_deleting()) {
+        let name = namespace.name();
+        let is_enforced = pod_security::Policy::of(namespace).enforce.level >= Level::Baseline;
+        let relabels = |rule: &Rule| writes(rule, &["update", "patch"], "", "namespaces", name);
+        let found = grants.iter().position(|grant| {
+            ["", name].contains(&grant.binding.namespace.as_str())
+                && if is_enforced { grant.relabels.iter().any(relabels) } else { grant.runs_pods }
+        });
+        if let Some(index) = found {
+            exposed.entry((index, is_enforced)).or_default().push(name.into());
+        }
+    }
+    let note = |((index, is_enforced), names): ((usize, bool), Vec<String>)| {
+        let Grant { binding, subject, .. } = &grants[index];
+        let kind = if binding.namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" };
+        let (who, list) = (format!("{subject} ({kind} {})", binding.name), names.join(", "));
+        let fixes = names
+            .iter()
+            .map(|name| format!("skein label --overwrite namespace {name} {}=baseline", ENFORCE[0]));
+        let text = match is_enforced {
+            true => format!(
+                "{who} can remove the Pod Security labels of namespace {list}: bind a role that cannot change \
+                 namespaces, such as admin"
+            ),
+            false => format!(
+                "{who} can run privileged pods in namespace {list}, and so become root on a node: run '{}'",
+                fixes.collect::<Vec<_>>().join("; ")
+            ),
+        };
+        Finding::note(TOPIC, text)
+    };
+    exposed.into_iter().map(note).collect()
+}
+
+fn grants(view: &View) -> Vec<Grant> {
+    let mut policy = Policy::default();
+    policy.follow(view);
+    let users = all(view, typed::User::KIND);
+    let is_admin = |user: &User| {
+        users.iter().any(|known| known.name() == user.name && typed::User::of(known).spec().administrator())
+            || policy.allows(user, &Attributes::everything())
+    };
+    let grant = |object: &Object| {
+        let binding = Binding::of(object)?;
+        let rules = policy.rules(&binding)?;
+        let subject = subjects(&binding).find(|(_, user)| !is_admin(user))?.0;
+        let relabels = rules.iter().filter(|rule| writes_any(rule, "", "namespaces")).cloned().collect();
+        let runs_pods = WORKLOADS.iter().any(|(group, resources)| {
+            resources.split(' ').any(|resource| rules.iter().any(|rule| writes_any(rule, group, resource)))
+        });
+        Some(Grant { binding, subject, runs_pods, relabels })
+    };
+    [all(view, RoleBinding::KIND), all(view, ClusterRoleBinding::KIND)]
+        .iter()
+        .flatten()
+        .filter_map(grant)
+        .collect()
+}
+
+/// Each subject's description, and the least privileged user that it stands for.
+fn subjects(binding: &Binding) -> impl Iterator<Item = (String, User)> {
+    let users = binding.users.iter().map(|name| {
+        let user = User::remote(name, false);
+        match user.as_service_account() {
+            Some((home, name)) => {
+                (format!("service account {home}/{name}"), User::service_account(home, name))
+            }
+            None => (format!("user {name}"), user),
+        }
+    });
+    users.chain(binding.groups.iter().map(|name| (format!("group {name}"), User::default().with_group(name))))
+}
+
+fn writes(rule: &Rule, verbs: &[&str], group: &str, resource: &str, name: &str) -> bool {
+    verbs.iter().any(|verb| rule.allows(&Attributes::resource(verb, group, resource).named("", name)))
+}
+
+/// Whether the rule allows writing at least one such object.
+fn writes_any(rule: &Rule, group: &str, resource: &str) -> bool {
+    let name = rule.resource_names.first().map_or("", String::as_str);
+    writes(rule, &["create"], group, resource, "")
+        || writes(rule, &["update", "patch"], group, resource, name)
+}
+
+fn all(view: &View, kind: &Kind) -> Vec<Object> {
+    let prefix = keys::prefix(kind, None);
+    view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::access::policy::tests::{binding, object, role, view};
+
+    #[test]
+    fn only_namespaces_that_a_non_administrator_could_escape_from_are_reported() {
+        let namespace = |name, level| {
+            object(Namespace::KIND, "", name, json!({"metadata": {"labels": {ENFORCE[0]: level}}}))
+        };
+        let mut objects = vec![
+            role("", "all", &["*"], "*", "*"),
+            role("", "deploy", &["patch"], "batch", "cronjobs"),
+            role("", "read", &["get"], "", "pods"),
+            binding("", ("ClusterRole", "all"), ("User", "boss")),
+            binding("", ("ClusterRole", "all"), ("Group", "system:masters")),
+            namespace("open", "privileged"),
+            binding("open", ("ClusterRole", "deploy"), ("ServiceAccount", "ci")),
+            namespace("safe", "baseline"),
+            binding("safe", ("ClusterRole", "deploy"), ("User", "ann")),
+            namespace("owned", "restricted"),
+            binding("owned", ("ClusterRole", "all"), ("User", "ann")),
+            namespace("quiet", "privileged"),
+            binding("quiet", ("ClusterRole", "read"), ("User", "ann")),
+            binding("quiet", ("ClusterRole", "deploy"), ("User", "boss")),
+        ];
+        let texts =
+            |objects: &[Object]| findings(&view(objects)).into_iter().map(|one| one.text).collect::<Vec<_>>();
+        let found = texts(&objects);
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(
+            found[0].starts_with("service account open/ci (RoleBinding deploy-ci) can run privileged pods")
+        );
+        assert!(found[1].starts_with("user ann (RoleBinding all-ann) can remove the Pod Security labels"));
+        objects.push(binding("", ("ClusterRole", "deploy"), ("Group", "staff")));
+        assert!(
+            texts(&objects)[2]
+                .contains("(ClusterRoleBinding deploy-staff) can run privileged pods in namespace quiet,")
+        );
+    }
+}

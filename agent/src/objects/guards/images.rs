@@ -1,0 +1,180 @@
+//! Keeps a user from running an image of the built-in registry that they could not pull.
+//!
+//! Nodes read that registry without credentials, and find an image by its digest under any name. Images from other
+//! registries are checked by the node (`node/images/private.rs`).
+
+use std::collections::BTreeSet;
+
+use api::errors::ApiError;
+use api::pod_security::{all_containers, annotated_pin, pins};
+use api::reference::{OWN_REGISTRY, Reference};
+use api::typed::{Image, Pod, PodTemplateSpec, Repository, Secret, ServiceAccount};
+use api::{Object, keys};
+use futures_util::future::BoxFuture;
+use images::registry::Key;
+use raft_store::View;
+
+use super::{Write, all, may_use};
+use crate::access::{Caller, User};
+use crate::objects::Objects;
+use crate::objects::image_records::{UNTAGGED, by_name, has_digest, is_open_to, keys_of};
+
+/// The number of passwords that one request may have verified, because each takes tens of milliseconds.
+const MAX_PASSWORDS: usize = 8;
+
+/// The users and permissions of the built-in registry.
+pub trait Repositories: Send + Sync {
+    fn is_readable(&self, view: &View, user: &User, repository: &str) -> bool;
+    /// The user that these credentials belong to, if they are valid.
+    fn user<'a>(&'a self, view: &'a View, key: &'a Key) -> BoxFuture<'a, Option<User>>;
+}
+
+/// An image that a write adds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Wanted<'a> {
+    Name(&'a str),
+    Pin(&'a str),
+}
+
+impl Objects {
+    pub(super) async fn check_images(&self, caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+        let Some((old, new)) = write.templates() else { return Ok(()) };
+        let (mut added, mut known) = (wanted(new), old.map(wanted).unwrap_or_default());
+        if write.kind == Pod::KIND {
+            added.extend(pins(write.new).map(Wanted::Pin));
+            known.extend(write.old.into_iter().flat_map(pins).map(Wanted::Pin));
+        }
+        let needs = added
+            .difference(&known)
+            .filter_map(|image| Some((*image, repositories(write.view, write.new.namespace(), *image)?)));
+        let mut needs: Vec<(Wanted<'_>, Vec<String>)> = needs.collect();
+        if needs.is_empty() || may_use(caller, Repository::KIND, "") {
+            return Ok(());
+        }
+        let is_readable = |user: &User, path: &str| self.repositories.is_readable(write.view, user, path);
+        let is_granted =
+            |path: &String| is_readable(&caller.user, path) || may_use(caller, Repository::KIND, path);
+        needs.retain(|(_, paths)| !paths.iter().any(is_granted));
+        let keys = if needs.is_empty() { Vec::new() } else { self.pull_keys(write, new).await? };
+        let mut verified = 0;
+        for key in &keys {
+            let fits = |path: &String| key.fits(OWN_REGISTRY, path);
+            if verified == MAX_PASSWORDS || !needs.iter().any(|(_, paths)| paths.iter().any(fits)) {
+                continue;
+            }
+            verified += 1;
+            if let Some(user) = self.repositories.user(write.view, key).await {
+                needs.retain(|(_, paths)| !paths.iter().any(|path| fits(path) && is_readable(&user, path)));
+            }
+        }
+        let Some((Wanted::Name(image) | Wanted::Pin(image), _)) = needs.first() else { return Ok(()) };
+        Err(write.denied(format!(
+            "User {:?} cannot run image {image:?}: ask its owner to share it ('skein repository share'), or add an \
+             imagePullSecret for {OWN_REGISTRY} that can read it",
+            caller.user.name
+        )))
+    }
+
+    /// The credentials in the pod's pull secrets, or in its ServiceAccount's if it has none.
+    async fn pull_keys(&self, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Result<Vec<Key>, ApiError> {
+        let spec = pod.spec();
+        let name = Some(spec.service_account_name()).filter(|name| !name.is_empty()).unwrap_or("default");
+        let account =
+            write.sibling(ServiceAccount::KIND, name).filter(|_| spec.image_pull_secrets().is_empty());
+        let secrets = match &account {
+            Some(account) => ServiceAccount::of(account).image_pull_secrets(),
+            None => spec.image_pull_secrets(),
+        };
+        let names: BTreeSet<String> =
+            secrets.map(|secret| keys::object(Secret::KIND, write.new.namespace(), secret.name())).collect();
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let opener = self.opener(Secret::KIND).await?;
+        let secrets = names.iter().filter_map(|key| opener.read(write.view.get(key.as_bytes())?).ok());
+        Ok(secrets.filter_map(|secret| keys_of(&secret)).flatten().collect())
+    }
+}
+
+fn wanted(pod: PodTemplateSpec<'_>) -> BTreeSet<Wanted<'_>> {
+    let names = all_containers(pod).map(|container| Wanted::Name(container.image()));
+    names.chain(annotated_pin(pod).map(Wanted::Pin)).collect()
+}
+
+/// The repositories that hold an image, of which the user must be able to read one. `None` if anyone may run it.
+fn repositories(view: &View, namespace: &str, image: Wanted<'_>) -> Option<Vec<String>> {
+    let holders = |digest: &str| {
+        let records = all(view, Image::KIND, None).into_iter().filter(|record| has_digest(record, digest));
+        // The node may use any of the records, so another tenant's copy must not stand in for a private one.
+        let (open, closed): (Vec<_>, Vec<_>) = records.partition(|record| is_open_to(record, namespace));
+        let records = if open.is_empty() { closed } else { open };
+        records.iter().map(|record| reference_of(record).to_string()).collect::<Vec<_>>()
+    };
+    let names = match image {
+        // A digest without a record could name an image that is still on a node's disk.
+        Wanted::Pin(digest) => holders(digest),
+        Wanted::Name(name) => {
+            let reference = Reference::parse(name).ok();
+            let found = match (by_name(view, name), reference.as_ref().and_then(Reference::digest)) {
+                (_, Some(digest)) if name.starts_with(UNTAGGED) => holders(digest),
+                (Some(record), _) => vec![reference_of(&record).into()],
+                (None, Some(digest)) => holders(digest),
+                (None, None) => Vec::new(),
+            };
+            // The image may be pushed later.
+            if found.is_empty() { vec![name.into()] } else { found }
+        }
+    };
+    // An image that was deleted from the registry, and is kept for a container, is in no repository.
+    let repository = |name: &String| {
+        Reference::parse(name)
+            .ok()
+            .filter(|name| name.registry() == OWN_REGISTRY)
+            .map(|name| name.path().into())
+    };
+    names.iter().filter(|name| !name.starts_with(UNTAGGED)).map(repository).collect()
+}
+
+fn reference_of(record: &Object) -> &str {
+    Image::of(record).spec().reference()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::objects::image_records::object_names;
+
+    #[test]
+    fn an_image_is_private_unless_it_also_has_a_name_outside_the_registry() {
+        let digest = |digit: &str| format!("sha256:{}", digit.repeat(64));
+        let record = |name: String, digit| {
+            let key = keys::object(Image::KIND, "", &object_names(&name)[0]);
+            (key, json!({"spec": {"reference": name, "digest": digest(digit)}}).to_string().into_bytes())
+        };
+        let view = crate::testing::view(&[
+            record(format!("{OWN_REGISTRY}/jane/app:1"), "1"),
+            record(format!("{OWN_REGISTRY}/jane/nginx:1"), "2"),
+            record("docker.io/library/nginx:1".into(), "2"),
+            record(format!("{UNTAGGED}{}", digest("3")), "3"),
+        ]);
+        let paths = |image: Wanted<'_>| repositories(&view, "n", image).map(|paths| paths.join(" "));
+        for (name, expected) in [
+            (format!("{OWN_REGISTRY}/jane/app:1"), Some("jane/app")),
+            (format!("{OWN_REGISTRY}/jane/app:future"), Some("jane/app")),
+            (format!("{OWN_REGISTRY}/eve/app@{}", digest("1")), Some("jane/app")),
+            (format!("nginx@{}", digest("1")), Some("jane/app")),
+            (format!("nginx@{}", digest("2")), None),
+            (format!("nginx@{}", digest("3")), Some("")),
+            (format!("{UNTAGGED}{}", digest("3")), Some("")),
+            (format!("nginx@{}", digest("4")), None),
+            ("nginx:1".into(), None),
+        ] {
+            assert_eq!(paths(Wanted::Name(&name)).as_deref(), expected, "{name}");
+        }
+        for (digit, expected) in [("1", Some("jane/app")), ("2", None), ("3", Some("")), ("4", Some(""))] {
+            assert_eq!(paths(Wanted::Pin(&digest(digit))).as_deref(), expected, "{digit}");
+        }
+    }
+}

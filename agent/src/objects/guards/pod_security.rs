@@ -1,0 +1,122 @@
+//! Applies [`api::pod_security`] to writes of pods, workloads and namespaces.
+
+use api::errors::ApiError;
+use api::pod_security::{self, Level, PREFIX, Policy};
+use api::typed::{ControllerRevision, Namespace, Pod, PodPhase, PodTemplateSpec};
+use api::{Object, containers, keys};
+use raft_store::{View, version};
+
+use super::{Part, Write, namespace_in};
+use crate::access::Caller;
+use crate::store::decode_object;
+
+/// The number of existing pods that are checked when a namespace's label changes.
+const MAX_CHECKED_PODS: usize = 3_000;
+
+/// The policy that is in effect in a namespace.
+pub fn policy(view: &View, namespace: &str) -> Policy {
+    let namespace = namespace_in(view, namespace).filter(|_| view.version() >= version::ACCESS_CONTROL);
+    namespace.map(|namespace| Policy::of(&namespace)).unwrap_or_default()
+}
+
+/// Whether a command in a pod may run as another user than its container. The image decides which names are root.
+pub fn check_exec_user(view: &View, namespace: &str, pod: &str) -> Result<(), ApiError> {
+    let enforced = policy(view, namespace).enforce;
+    if enforced.level < Level::Restricted {
+        return Ok(());
+    }
+    let why = format!("violates PodSecurity \"{enforced}\": exec as another user (omit --user)");
+    Err(denied(pod, why))
+}
+
+/// Starting a container that has stopped counts as creating a pod.
+pub fn check_start(view: &View, pod: &Object) -> Result<(), ApiError> {
+    let has_ended = matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed);
+    let found = policy(view, pod.namespace()).enforce.violation(PodTemplateSpec::of(pod));
+    match found.filter(|_| has_ended || containers::stopped(pod).is_some()) {
+        Some(found) => Err(denied(pod.name(), format!("violates {found}"))),
+        None => Ok(()),
+    }
+}
+
+fn denied(pod: &str, why: String) -> ApiError {
+    ApiError::Denied { resource: Pod::KIND.resource(), name: pod.into(), why }
+}
+
+pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+    match (write.kind.id(), write.templates()) {
+        _ if matches!(write.part, Part::Status | Part::Scale) => Ok(()),
+        (Namespace::ID, _) => check_namespace(caller, write),
+        (ControllerRevision::ID, _) | (_, None) => Ok(()),
+        (_, Some((_, pod))) => check_pod(caller, write, pod),
+    }
+}
+
+/// A workload is only warned about and audited. Its controller enforces the policy.
+fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Result<(), ApiError> {
+    let (policy, is_pod) = (policy(write.view, write.new.namespace()), write.kind == Pod::KIND);
+    if policy == Policy::default() {
+        return Ok(());
+    }
+    let violation = |standard: pod_security::Standard| {
+        let applies = !is_pod || write.old.is_none_or(|old| standard.applies_to_update(old, write.new));
+        applies.then(|| standard.violation(pod)).flatten()
+    };
+    let annotate = |key, text| caller.notes().annotations.insert(format!("{PREFIX}{key}"), text);
+    if let Some(found) = violation(policy.audit) {
+        annotate("audit-violations", format!("would violate {found}"));
+    }
+    if is_pod {
+        annotate("enforce-policy", policy.enforce.to_string());
+        if let Some(found) = violation(policy.enforce) {
+            return Err(write.denied(format!("violates {found}")));
+        }
+    }
+    warn(caller, violation(policy.warn).map(|found| format!("would violate {found}")));
+    Ok(())
+}
+
+fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_>) -> Result<(), ApiError> {
+    let is_changed =
+        |key: &&str| key.starts_with(PREFIX) && old.and_then(|old| old.label(key)) != new.label(key);
+    let changed = new.meta().labels().iter().map(|(key, _)| key).filter(is_changed);
+    if view.version() < version::ACCESS_CONTROL {
+        let why = "has no effect until all nodes are upgraded: see 'skein cluster status'";
+        warn(caller, changed.map(|key| format!("the label {key} {why}")));
+        return Ok(());
+    }
+    let why = "has no effect: use enforce, audit or warn, or one of them with the suffix -version";
+    warn(
+        caller,
+        changed.filter(|key| !pod_security::is_label(key)).map(|key| format!("the label {key} {why}")),
+    );
+    let (mut causes, known) = (pod_security::invalid_labels(new), old.map(pod_security::invalid_labels));
+    causes.retain(|cause| known.as_ref().is_none_or(|known| !known.contains(cause)));
+    if !causes.is_empty() {
+        let (group, name) = (kind.group.into(), new.name().into());
+        return Err(ApiError::Invalid { kind: kind.kind.into(), group, name, causes });
+    }
+    if old.is_some_and(|old| Policy::of(new).enforce.may_be_stricter_than(Policy::of(old).enforce)) {
+        warn(caller, existing_pods(view, new));
+    }
+    Ok(())
+}
+
+fn existing_pods(view: &View, namespace: &Object) -> Vec<String> {
+    let prefix = keys::prefix(Pod::KIND, Some(namespace.name()));
+    let mut entries = view.prefix(prefix.as_bytes(), None);
+    let pods = entries.by_ref().take(MAX_CHECKED_PODS).filter_map(|entry| decode_object(entry).ok());
+    let mut warnings = Policy::of(namespace).enforce.warnings_about(namespace.name(), pods);
+    warnings.extend(entries.next().map(|_| format!("only the first {MAX_CHECKED_PODS} pods were checked")));
+    warnings
+}
+
+/// A write may be attempted several times, but each warning is sent once.
+fn warn(caller: &Caller, warnings: impl IntoIterator<Item = String>) {
+    let mut notes = caller.notes();
+    for warning in warnings {
+        if !notes.warnings.contains(&warning) {
+            notes.warnings.push(warning);
+        }
+    }
+}

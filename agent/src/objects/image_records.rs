@@ -1,0 +1,84 @@
+//! How image names and digests select image records, and the credentials in pull secrets. Admission and the nodes
+//! must agree on both.
+
+use api::reference::Reference;
+use api::typed::{Image, Secret};
+use api::{Object, keys};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use images::registry::Key;
+use raft_store::View;
+use sha2::{Digest, Sha256};
+
+use crate::store::decode_object;
+
+/// Followed by a digest, the name of an image that was deleted from the cluster's registry but is still in use.
+pub const UNTAGGED: &str = "localhost/untagged@";
+
+/// The annotation of an image that was pulled with a pull secret: the comma-separated namespaces that its registry
+/// has served it to.
+pub const PULLED_BY: &str = "skein.dev/pulled-by";
+
+/// Whether the image needed no pull secret, or this namespace had one.
+pub fn is_open_to(image: &Object, namespace: &str) -> bool {
+    image.annotation(PULLED_BY).is_none_or(|names| names.split(',').any(|name| name == namespace))
+}
+
+/// The record that is stored under this name.
+pub fn by_name(view: &View, reference: &str) -> Option<Object> {
+    let keys = object_names(reference).map(|name| keys::object(Image::KIND, "", &name));
+    decode_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?).ok()
+}
+
+/// The possible names of a reference's Image object, best first. Each is readable and ends in a hash of the
+/// reference. The second is for records created before references were validated.
+pub fn object_names(reference: &str) -> [String; 2] {
+    let lenient = lenient_form(reference);
+    let full =
+        Reference::parse(reference).map_or_else(|_| lenient.clone(), |reference| reference.to_string());
+    [object_name(&full), object_name(&lenient)]
+}
+
+fn lenient_form(reference: &str) -> String {
+    let (name, digest) =
+        reference.split_once('@').map_or((reference, None), |(name, digest)| (name, Some(digest)));
+    let (host, rest) = match name.split_once('/') {
+        Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {
+            (host.to_string(), rest.to_string())
+        }
+        Some(_) => ("docker.io".into(), name.to_string()),
+        None => ("docker.io".into(), format!("library/{name}")),
+    };
+    let last = rest.rsplit('/').next().unwrap_or("");
+    match digest {
+        Some(digest) => format!("{host}/{rest}@{digest}"),
+        None if last.contains(':') => format!("{host}/{rest}"),
+        None => format!("{host}/{rest}:latest"),
+    }
+}
+
+fn object_name(full: &str) -> String {
+    let short =
+        full.strip_prefix("docker.io/library/").or_else(|| full.strip_prefix("docker.io/")).unwrap_or(full);
+    let plain: String = short
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
+        .take(60)
+        .collect();
+    format!("{plain}-{}", crate::identity::pki::hex(&Sha256::digest(full.as_bytes())[..4]))
+}
+
+/// Whether this is the digest of the image, of its index, or of its manifest for another architecture.
+pub fn has_digest(image: &Object, digest: &str) -> bool {
+    let spec = Image::of(image).spec();
+    [spec.digest(), spec.index()].contains(&digest) || spec.platforms().any(|entry| entry.digest() == digest)
+}
+
+/// The registry credentials in a Secret, in either of the two formats.
+pub fn keys_of(secret: &Object) -> Option<Vec<Key>> {
+    let read = |name: &str| STANDARD.decode(Secret::of(secret).data().get(name)?).ok();
+    match read(".dockerconfigjson") {
+        Some(config) => Key::of_config(&config).ok(),
+        None => Key::of_old_config(&read(".dockercfg")?).ok(),
+    }
+}

@@ -1,0 +1,23 @@
+//! Answers admission's questions about the built-in registry with the rules of the registry itself.
+
+use futures_util::future::BoxFuture;
+use hyper::header::{AUTHORIZATION, HeaderMap};
+use images::registry::Key;
+use raft_store::View;
+
+use super::passwords::{self, Passwords, Permission};
+use crate::access::User;
+use crate::objects::guards::Repositories;
+
+impl Repositories for Passwords {
+    fn is_readable(&self, view: &View, user: &User, repository: &str) -> bool {
+        passwords::allows(view, Some(user), repository, Permission::Read)
+    }
+
+    fn user<'a>(&'a self, view: &'a View, key: &'a Key) -> BoxFuture<'a, Option<User>> {
+        Box::pin(async move {
+            let headers = HeaderMap::from_iter([(AUTHORIZATION, key.basic().parse().ok()?)]);
+            Passwords::user(self, view, &headers).await.ok()?
+        })
+    }
+}

@@ -100,3 +100,15 @@
   differences: |
     defaults/service-headless-without-selector#1 body.spec.ipFamilies: ["IPv4"] != ["IPv4", "IPv6"]
     defaults/service-headless-without-selector#1 body.spec.ipFamilyPolicy: "SingleStack" != "RequireDualStack"
+
+- reason: skein words the details of a Pod Security violation itself. The standard and the failed check are compared.
+  differences: |
+    pod-security/* body.message: "*is forbidden: violates PodSecurity \"baseline:*\": host namespaces (*)" != "*is forbidden: violates PodSecurity \"baseline:*\": host namespaces (*)"
+    pod-security/enforce#7 body.message: "*\"baseline:latest\": privileged (*)" != "*\"baseline:latest\": privileged (*)"
+    pod-security/warn#3 warnings[0]: "*would violate*restricted:v1.30*: runAsUser=0 (*" != "*would violate*restricted:v1.30*: runAsUser=0 (*"
+    pod-security/workloads#* warnings[0]: "*would violate*baseline:v1.30*: host namespaces (*" != "*would violate*baseline:v1.30*: host namespaces (*"
+    pod-security/invalid-labels#* body*.message: "*" != "*"
+
+- reason: skein warns about security settings and volume types that it does not implement.
+  differences: |
+    pod-security/checks#* warnings: ["299 - \"spec.* this release*"] != []

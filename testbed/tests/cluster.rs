@@ -133,6 +133,8 @@ mod shared;
 mod stateful_and_daemon_sets;
 #[path = "cluster/store_stream.rs"]
 mod store_stream;
+#[path = "cluster/tenants.rs"]
+mod tenants;
 #[path = "cluster/upgrade.rs"]
 mod upgrade;
 #[path = "cluster/upgrade_command.rs"]

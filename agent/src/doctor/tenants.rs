@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::kinds::Kind;
 use api::pod_security::{self, ENFORCE, Level};
-use api::typed::{self, ClusterRoleBinding, Namespace, RoleBinding};
+use api::typed::{ClusterRoleBinding, Namespace, RoleBinding};
 use api::{Object, keys};
 use raft_store::{View, version};
 
@@ -79,15 +79,10 @@ fn findings(view: &View) -> Vec<Finding> {
 fn grants(view: &View) -> Vec<Grant> {
     let mut policy = Policy::default();
     policy.follow(view);
-    let users = all(view, typed::User::KIND);
-    let is_admin = |user: &User| {
-        users.iter().any(|known| known.name() == user.name && typed::User::of(known).spec().administrator())
-            || policy.allows(user, &Attributes::everything())
-    };
     let grant = |object: &Object| {
         let binding = Binding::of(object)?;
         let rules = policy.rules(&binding)?;
-        let subject = subjects(&binding).find(|(_, user)| !is_admin(user))?.0;
+        let subject = subjects(&binding).find(|(_, user)| !policy.allows(user, &Attributes::everything()))?.0;
         let relabels = rules.iter().filter(|rule| writes_any(rule, "", "namespaces")).cloned().collect();
         let runs_pods = WORKLOADS.iter().any(|(group, resources)| {
             resources.split(' ').any(|resource| rules.iter().any(|rule| writes_any(rule, group, resource)))

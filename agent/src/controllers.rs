@@ -104,6 +104,7 @@ impl Driver<'_> {
         self.seen = view.revision().max(self.seen);
         let batches = self.control.plan(&view, now, eviction_paused);
         let took = clock::millis() - now.millis;
+        crate::metrics::METRICS.planning_seconds.observe(took as f64 / 1000.0);
         if !batches.is_empty() {
             let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
             let first = batches.iter().flat_map(|batch| &batch.transaction.ops).next();

@@ -18,6 +18,8 @@ pub mod identity;
 pub mod keyring;
 pub mod members;
 pub mod mesh;
+mod metrics;
+mod monitor;
 mod node;
 mod objects;
 pub mod recovery;

@@ -163,6 +163,8 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     let mut edit = Node::edit(&mut new);
     edit.status().capacity().set_json(capacity.clone());
     edit.status().allocatable().set_json(capacity);
+    // Prometheus scrapes a node at this port.
+    edit.status().daemon_endpoints().kubelet_endpoint().port().set(cluster.identity.member.api_port.into());
     edit.status().node_info().set_json(info(cluster.config.commit));
     let addresses = json!([{"type": "InternalIP", "address": cluster.host_ip()}, {"type": "Hostname", "address": cluster.name()}]);
     edit.status().addresses().set_json(addresses);

@@ -11,6 +11,7 @@ pub(crate) mod http;
 mod impersonation;
 pub(crate) mod listen;
 pub(crate) mod lists;
+mod metrics;
 pub(crate) mod passwords;
 pub(crate) mod path;
 pub(crate) mod peer_requests;
@@ -38,6 +39,7 @@ use crate::cluster::Cluster;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::lifecycle::Lifecycle;
 use crate::members::removal;
+use crate::metrics::METRICS;
 use crate::node::build::Builder;
 use crate::node::fabric::FabricHandle;
 use crate::node::images::Images;
@@ -61,6 +63,7 @@ pub(crate) struct ApiServer {
     pub access: Arc<PodAccess>,
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,
+    pub monitor: Arc<crate::monitor::Monitor>,
     pub passwords: Arc<Passwords>,
     pub authorizer: Authorizer,
     pub audit: AuditLog,
@@ -74,11 +77,15 @@ pub(crate) async fn answer(
     mut request: Request<Incoming>,
 ) -> Answer {
     let path = request.uri().path().trim_end_matches('/').to_string();
-    if let "/healthz" | "/livez" | "/readyz" = path.as_str() {
+    if let "/healthz" | "/livez" | "/readyz" = path.strip_suffix("/ping").unwrap_or(&path) {
         return readiness::answer(&server.cluster.store, &server.lifecycle, &path).await;
     }
-    let mut entry = Entry::begin(&server.audit, &request);
-    let reply = match admit(&server, user, &path, &mut request, &mut entry).await {
+    let (began, mut entry) = (crate::clock::monotonic(), Entry::begin(&server.audit, &request));
+    let wanted = path::parse(&path);
+    let asked =
+        Asked::new(request.method(), &path, wanted.as_ref().ok(), &Query::parse(request.uri().query()));
+    let [verb, resource] = asked.labels(wanted.as_ref().ok());
+    let reply = match admit(&server, user, &asked, wanted, &mut request, &mut entry).await {
         Ok((caller, wanted)) => {
             let reply = route(&server, &caller, wanted, request).await;
             reply.map(|answer| http::with_warnings(answer, &caller.notes().warnings))
@@ -91,6 +98,16 @@ pub(crate) async fn answer(
         Err(error) => http::status(&error),
     };
     entry.code = Some(answer.status().as_u16());
+    METRICS
+        .api_seconds
+        .get_or_create(&[("verb", verb.clone())])
+        .observe((crate::clock::monotonic() - began).as_secs_f64());
+    // A proxied server may choose any status.
+    let code = answer
+        .status()
+        .canonical_reason()
+        .map_or_else(|| "other".into(), |_| answer.status().as_str().into());
+    METRICS.api_requests.get_or_create(&[("verb", verb), ("resource", resource), ("code", code)]).inc();
     answer
 }
 
@@ -98,7 +115,8 @@ pub(crate) async fn answer(
 async fn admit(
     server: &ApiServer,
     presented: Option<User>,
-    path: &str,
+    asked: &Asked,
+    route: Result<Route, ApiError>,
     request: &mut Request<Incoming>,
     entry: &mut Entry,
 ) -> Result<(Arc<Caller>, Route), ApiError> {
@@ -114,8 +132,6 @@ async fn admit(
         user = impersonation::completed(other);
         entry.impersonated = Some(user.clone());
     }
-    let route = path::parse(path);
-    let asked = Asked::new(request.method(), path, route.as_ref().ok(), &Query::parse(request.uri().query()));
     let permissions = asked.permissions(route.as_ref().ok());
     require(server, &user, &permissions, entry).await?;
     permissions
@@ -196,6 +212,10 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
         Route::Review(kind, namespace) => reviews::answer(kind, &namespace, caller, request).await,
+        Route::Report(report) => {
+            metrics::report(&server.monitor, server.cluster.name(), report, request).await
+        }
+        Route::Metrics(resource) => metrics::answer(&server.monitor, objects, resource, request).await,
         Route::Own(rest) => skein_api::answer(server, &caller.user, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
             (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, &request).await,
@@ -208,6 +228,9 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
             (Method::POST, Some("eviction")) => eviction::answer(objects, &resource, request).await,
             (_, Some("log" | "exec" | "attach" | "portforward" | "eviction")) => {
                 http::refuse(request, ApiError::MethodNotAllowed).await
+            }
+            (_, Some("proxy")) if !resource.kind.namespaced => {
+                metrics::node_proxy(&server.monitor, &resource, request).await
             }
             (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,
             _ => match resource.kind.newer() {

@@ -287,8 +287,17 @@ impl Store {
         epoch: Option<Epoch>,
     ) -> Result<Revision, TransactError> {
         let limit = timing::REQUEST_DEADLINE + timing::REPLICA_OUTCOME_GRACE;
+        let began = clock::monotonic();
         let done = tokio::time::timeout(limit, self.transact_within(transaction, epoch)).await;
-        done.unwrap_or(Err(TransactError::Unknown))
+        let done = done.unwrap_or(Err(TransactError::Unknown));
+        let result = match done {
+            Ok(_) => "applied",
+            Err(TransactError::CompareFailed { .. }) => "conflict",
+            Err(_) => "failed",
+        };
+        let seconds = (clock::monotonic() - began).as_secs_f64();
+        crate::metrics::METRICS.write_seconds.get_or_create(&[("result", result)]).observe(seconds);
+        done
     }
 
     async fn transact_within(

@@ -32,6 +32,11 @@ pub fn select_pods(job: &mut Object) {
     }
 }
 
+/// The metric of an autoscaler that names none.
+pub fn autoscaler_metric() -> Value {
+    json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}})
+}
+
 fn fill(type_name: &str, kind: &Type, value: &mut Value) {
     let Value::Object(map) = value else { return };
     if type_name == "batch.v1.JobSpec" {
@@ -87,6 +92,11 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             );
         }
         "core.v1.ServiceSpec" => service(map),
+        "autoscaling.v2.HorizontalPodAutoscalerSpec"
+            if map.get("metrics").is_none_or(|all| all[0].is_null()) =>
+        {
+            map.insert("metrics".into(), json!([autoscaler_metric()]));
+        }
         "rbac.v1.Subject" | "rbac.v1.RoleRef"
             if map.get("kind").is_some_and(|kind| kind != "ServiceAccount")
                 && map.get("apiGroup").is_none_or(|group| group == "") =>

@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::{KINDS, Kind, OLDER, REVIEWS};
+use crate::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
 
 fn rows() -> impl Iterator<Item = &'static Kind> {
-    KINDS.iter().chain(&REVIEWS).chain(&OLDER)
+    KINDS.iter().chain(&REVIEWS).chain(&OLDER).chain(&METRICS)
 }
 
 /// Groups in the order of the table with their versions, each once, the preferred version first.

@@ -14,7 +14,7 @@ use crate::errors::Cause;
 use crate::names::NameForm;
 use crate::object::Object;
 pub use registry::{KindConflict, Registry};
-pub use rows::{KINDS, OLDER, REVIEWS};
+pub use rows::{KINDS, METRICS, OLDER, REVIEWS};
 
 /// A column of the kind's table. `wide` columns are printed by `-o wide` only.
 #[derive(Debug, Clone, Copy)]
@@ -85,7 +85,7 @@ impl Kind {
 
     /// Looks up a kind by the parts of a path: group (empty for core), version and plural.
     pub fn by_path(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-        let mut rows = KINDS.iter().chain(&OLDER);
+        let mut rows = KINDS.iter().chain(&OLDER).chain(&METRICS);
         rows.find(|row| row.group == group && row.version == version && row.plural == plural)
     }
 

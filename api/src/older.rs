@@ -26,6 +26,15 @@ pub fn renewed(mut document: Value, before: Option<&Value>) -> Value {
     document
 }
 
+/// A stored object in the version of this kind.
+pub fn in_version_of(kind: &crate::Kind, object: crate::Object) -> crate::Object {
+    if crate::kinds::OLDER.iter().any(|older| std::ptr::eq(older, kind)) {
+        crate::Object(aged(object.0))
+    } else {
+        object
+    }
+}
+
 /// Converts a document from autoscaling/v2 to v1.
 pub fn aged(mut document: Value) -> Value {
     document["apiVersion"] = json!("autoscaling/v1");
@@ -37,6 +46,11 @@ pub fn aged(mut document: Value) -> Value {
         ["metrics", "behavior"].iter().for_each(|field| drop(spec.remove(*field)));
     }
     if let Some(status) = document.get_mut("status").and_then(Value::as_object_mut) {
+        let cpu = status.get("currentMetrics").and_then(Value::as_array).into_iter().flatten();
+        let mut cpu = cpu.map(|metric| &metric["resource"]).filter(|resource| resource["name"] == "cpu");
+        if let Some(percent) = cpu.find_map(|cpu| cpu["current"].get("averageUtilization").cloned()) {
+            status.insert("currentCPUUtilizationPercentage".into(), percent);
+        }
         STATUS.iter().for_each(|field| drop(status.remove(*field)));
     }
     document

@@ -38,7 +38,7 @@ pub fn v3(path: &str) -> Option<&'static Value> {
 /// For each kind the operations by which clients find its type, and learn by the parameter `fieldValidation` to leave validation to the server.
 fn document(group: &str, version: &str) -> Value {
     let (mut paths, mut schemas) = (Map::new(), Map::new());
-    for row in kinds_of(group, version) {
+    for row in kinds_of(group, version).filter(|row| !row.type_name.is_empty()) {
         let operation = |action: &str| {
             json!({
                 "parameters": [{"name": "fieldValidation", "in": "query", "schema": {"type": "string"}}],

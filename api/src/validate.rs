@@ -1,6 +1,7 @@
 //! Validates a decoded and defaulted object, and reports all errors at once with their field paths. Checks
 //! that need other objects belong to the API server's admission.
 
+pub mod autoscaler;
 mod container;
 pub mod cron_job;
 pub mod data;

@@ -12,6 +12,7 @@
 //! the leader's epoch.
 
 mod api_service;
+pub mod autoscaler;
 mod balancers;
 mod cache;
 mod conditions;

@@ -25,10 +25,12 @@ mod settings;
 mod target;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod upstream;
 
 pub use listen::{bind, serve};
 pub use proxy::{Challenges, Proxy};
 pub use routes::{Backend, Routes};
 pub use settings::Protocol;
+pub use totals::{Totals, totals};
 pub use upstream::{Address, Dialer, Endpoints};

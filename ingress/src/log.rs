@@ -82,7 +82,9 @@ impl Drop for Entry {
             .map(|said| said.as_ref().map_or(&b"-"[..], HeaderValue::as_bytes).escape_ascii());
         let [owner, endpoint] = [&self.owner, &self.endpoint].map(|name| name.as_deref().unwrap_or("-"));
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
-        let (mut rest, millis) = (Vec::with_capacity(256), self.began.elapsed().as_millis() as u64);
+        let time = self.began.elapsed();
+        crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, time);
+        let (mut rest, millis) = (Vec::with_capacity(256), time.as_millis() as u64);
         let _ = writeln!(
             rest,
             r#""{method} {path} {version:?}" {status} {bytes} "{referer}" "{agent}" "{host}" {}.{:03} {owner} {endpoint}"#,

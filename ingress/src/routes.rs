@@ -72,6 +72,14 @@ pub struct Routes {
 }
 
 impl Routes {
+    /// The hosts that have a certificate, and that certificate.
+    pub fn certificates(&self) -> impl Iterator<Item = (&str, &rustls::pki_types::CertificateDer<'static>)> {
+        self.certificates
+            .0
+            .iter()
+            .filter_map(|(host, pair)| Some((host.as_str(), pair.as_ref()?.cert.first()?)))
+    }
+
     /// Adds an Ingress and returns messages about its problems. Ingresses must be added oldest first.
     pub fn add(&mut self, ingress: &Object, secrets: &mut Secrets<'_>) -> Vec<String> {
         let mut faults = self.add_certificates(ingress, secrets);

@@ -10,7 +10,7 @@ pub(crate) mod records;
 mod server;
 
 pub use records::{NamedEndpoint, NamedPod, NamedPort, NamedService, Records, ServiceAddresses};
-pub use server::{DnsServer, ServeError, Sockets};
+pub use server::{DnsServer, ServeError, Sockets, responses};
 
 /// The cluster's domain.
 pub const DOMAIN: &str = "cluster.local";

@@ -34,6 +34,8 @@ pub const FENCING: Version = Version(5);
 pub const PLATFORMS: Version = Version(5);
 /// Added default roles, Pod Security admission, service account tokens and revocable credentials.
 pub const ACCESS_CONTROL: Version = Version(5);
+/// Added the nodes' usage reports, autoscaling and the cluster's history.
+pub const MONITORING: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 
 use crate::ids::{ContainerName, PodUid};
 pub(crate) use devices::DeviceFilter;
-pub use usage::{Process, Usage};
+pub use usage::{Counters, Process, Usage};
 
 const KILL_ROUNDS: u32 = 400;
 const KILL_PAUSE: Duration = Duration::from_millis(5);

@@ -69,6 +69,8 @@ mod leaks;
 mod manifest_files;
 #[path = "cluster/members.rs"]
 mod members;
+#[path = "cluster/monitoring.rs"]
+mod monitoring;
 #[path = "cluster/networks.rs"]
 mod networks;
 #[path = "cluster/node.rs"]

@@ -230,6 +230,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/keyring/keeper.rs", 1, Err("this machine's own file")),
     ("agent/src/members/membership.rs", 2, Ok("gossip-packet")),
     ("agent/src/mesh/wire.rs", 1, Ok("mesh-request")),
+    ("agent/src/monitor.rs", 1, Err("derived JSON of a proven member")),
     ("agent/src/node/build/commit.rs", 1, Err("derived JSON of a proven member")),
     (
         "agent/src/node/images/pulls.rs",

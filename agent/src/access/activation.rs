@@ -1,4 +1,4 @@
-//! Reports the role bindings and Pod Security labels that an upgrade puts into effect. Before cluster version 5
+//! Reports the role bindings, Pod Security labels and autoscalers that an upgrade puts into effect. Before cluster version 5
 //! they were only stored.
 
 use api::kinds::Kind;
@@ -45,6 +45,7 @@ fn survey(view: &View) -> AccessStatus {
         since: None,
         bindings: names(bindings),
         namespaces: names(namespaces.iter().filter(is_labelled)),
+        autoscalers: names(all(view, api::typed::HorizontalPodAutoscaler::KIND).iter()),
         kept_roles: names(roles.iter().filter(shadows)),
     }
 }

@@ -44,6 +44,7 @@ const VIEW: &[Row] = &[
     (READ, "policy", "poddisruptionbudgets poddisruptionbudgets/status"),
     (READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
     (READ, "cert-manager.io", "issuers"),
+    (READ, "metrics.k8s.io", "pods"),
 ];
 
 /// Endpoints are not writable: they could direct traffic to another namespace.
@@ -128,6 +129,7 @@ const ROLES: &[(&str, &[&str], &[Row])] = &[
         &[],
         &[
             (READ, "", "nodes nodes/stats persistentvolumes"),
+            (READ, "metrics.k8s.io", "nodes"),
             (READ, "storage.k8s.io", "storageclasses"),
             (READ, "networking.k8s.io", "ingressclasses"),
             (READ, "skein.dev", "addresspools cluster/network cluster/status images networks"),

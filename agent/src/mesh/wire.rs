@@ -110,6 +110,8 @@ pub enum Request {
     /// Run the test pods of `doctor` until the sender closes the stream. Answered by `Done` once they are
     /// attached. From cluster version 5 on.
     RunTestPods,
+    /// Send the report at this path (`crate::monitor::Report`). Answered by `Usage`. From cluster version 5 on.
+    Report(String),
 }
 
 /// The kind of session that a client opens in a container.
@@ -228,7 +230,7 @@ pub enum Response {
     },
     /// JSON for clients.
     PullProgress(Vec<u8>),
-    /// A `runtime::cgroup::Usage`, or a machine's CPU time and memory, in JSON.
+    /// A `runtime::cgroup::Usage`, or a machine's CPU time and memory, in JSON; or a report.
     Usage(Vec<u8>),
     /// Human-readable, one line each.
     Differences(Vec<String>),

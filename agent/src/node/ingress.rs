@@ -22,6 +22,7 @@ use raft_store::{Revision, View};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::members::lifecycle::Lifecycle;
+use crate::metrics::METRICS;
 use crate::node::fabric::paths::Paths;
 use crate::node::ingress::ports::{IngressState, Listening};
 use crate::objects::Objects;
@@ -134,6 +135,12 @@ impl RouteTable {
             table.owners.resize(routes.backends.len(), ingress.uid().into());
         }
         table.faults.extend(shared_hosts(&ingresses.ours()));
+        METRICS.ingress_expiry.clear();
+        for (host, certificate) in routes.certificates() {
+            if let Ok((_, until)) = crate::identity::pki::validity(certificate) {
+                METRICS.ingress_expiry.get_or_create(&[("host", host.into())]).set(until as f64);
+            }
+        }
         RouteTable { routes: routes.into(), ..table }
     }
 

@@ -31,7 +31,7 @@ pub fn is_notable(wanted: &Attributes<'_>) -> bool {
     let Attributes { verb, group, resource, subresource, .. } = *wanted;
     match (group, resource) {
         ("", "secrets") => true,
-        _ if subresource == "proxy" => true,
+        _ if subresource == "proxy" => resource != "nodes",
         // Reviews store nothing, and clients renew their leases every few seconds.
         ("authentication.k8s.io" | "authorization.k8s.io", _) => false,
         ("coordination.k8s.io", "leases") if matches!(verb, "update" | "patch") => false,

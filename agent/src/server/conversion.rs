@@ -20,6 +20,11 @@ pub async fn answer(
     accept: Accept,
     request: Request<Incoming>,
 ) -> Reply {
+    let is_stream = resource.name.is_none() || Query::parse(request.uri().query()).is_true("watch");
+    if request.method() == Method::GET && is_stream && !accept.table {
+        // Lists and watches convert each object as they send it.
+        return resources::answer(objects, resource, accept, request).await;
+    }
     let asked = resource.kind;
     let resource = Resource { kind: newer, ..resource };
     let (name, method) = (resource.name.as_deref(), request.method().clone());
@@ -33,7 +38,7 @@ pub async fn answer(
             let object = objects.get(target(&resource, name), freshness(&query)?).await?;
             (200, Written { object, warnings: Vec::new() })
         }
-        (Some(_), Method::GET | Method::DELETE) => {
+        (_, Method::GET) | (Some(_), Method::DELETE) => {
             return resources::answer(objects, resource, accept, request).await;
         }
         _ => return http::refuse(request, ApiError::MethodNotAllowed).await,

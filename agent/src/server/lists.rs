@@ -99,7 +99,7 @@ impl Form {
 
     fn of(&self, kind: &Kind, object: Object) -> Value {
         match self {
-            Form::Whole => list::item(object),
+            Form::Whole => list::item(api::older::in_version_of(kind, object)),
             Form::Metadata => partial(&object),
             Form::Table { now, include } => tables::row(kind, &object, *now, *include),
         }

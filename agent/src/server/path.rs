@@ -1,7 +1,9 @@
 //! Parses an API path into the resource that it names.
 
 use api::errors::ApiError;
-use api::kinds::{Kind, REVIEWS};
+use api::kinds::{Kind, METRICS, REVIEWS};
+
+use crate::monitor::Report;
 
 /// What a path leads to.
 #[derive(Debug, PartialEq)]
@@ -17,6 +19,10 @@ pub enum Route {
     /// `/skein/v1/...`, the rest of the path.
     Own(String),
     Resource(Resource),
+    /// Usage in the metrics API.
+    Metrics(Resource),
+    /// One of the responding node's reports.
+    Report(Report),
     /// The collection of a kind that is only created, and its namespace if it has one.
     Review(&'static Kind, String),
 }
@@ -36,6 +42,9 @@ pub fn parse(path: &str) -> Result<Route, ApiError> {
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
         ["version"] => Ok(Route::Version),
+        ["metrics" | "stats", ..] => {
+            Report::at(&parts.join("/")).map(Route::Report).ok_or(ApiError::NoSuchPath)
+        }
         ["api"] => Ok(Route::Core),
         ["apis"] => Ok(Route::Groups),
         ["apis", group] => Ok(Route::Group((*group).into())),
@@ -86,7 +95,8 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Result<Route, ApiError
     if kind.namespaced && namespace.is_none() && name.is_some() {
         return Err(ApiError::NoSuchPath);
     }
-    Ok(Route::Resource(Resource {
+    let route = if METRICS.contains(kind) { Route::Metrics } else { Route::Resource };
+    Ok(route(Resource {
         kind,
         namespace: namespace.map(String::from),
         name: name.map(String::from),

@@ -41,6 +41,7 @@ pub struct PeerServer {
     pub images: Arc<Images>,
     pub runtime: Arc<Runtime>,
     pub fabric: FabricHandle,
+    pub monitor: Arc<crate::monitor::Monitor>,
 }
 
 /// Dispatches incoming messages until the mesh closes.
@@ -139,6 +140,7 @@ async fn answer(
         Request::Usage { uid, container } => {
             skein_api::containers::usage_here(&peers.runtime, &uid, &container).await
         }
+        Request::Report(path) => peers.monitor.handle(&path).await,
         Request::MachineUsage => Response::Usage(skein_api::machine_usage::here()),
         Request::CheckNetwork { revision } => {
             Response::Differences(skein_api::network::here(&cluster.store, &peers.fabric, revision).await)

@@ -7,6 +7,7 @@ use hyper::Method;
 
 use super::path::{Query, Resource, Route};
 use crate::access::Attributes;
+use crate::monitor::Report;
 
 const OWN: &str = "skein.dev";
 
@@ -43,7 +44,14 @@ impl Asked {
     /// All of these are required. The first describes the request. An unknown path has no route.
     pub fn permissions<'a>(&'a self, route: Option<&'a Route>) -> Vec<Attributes<'a>> {
         match route {
-            Some(Route::Resource(resource)) => vec![self.of_resource(resource)],
+            Some(Route::Resource(resource) | Route::Metrics(resource)) => vec![self.of_resource(resource)],
+            // As the kubelet authorizes them.
+            Some(Route::Report(Report::Containers | Report::Resources)) => {
+                vec![Attributes::resource(self.verb(), "", "nodes/metrics")]
+            }
+            Some(Route::Report(Report::Summary | Report::Usage)) => {
+                vec![Attributes::resource(self.verb(), "", "nodes/stats")]
+            }
             Some(Route::Review(kind, namespace)) => {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]
             }
@@ -51,6 +59,7 @@ impl Asked {
             None
             | Some(
                 Route::Version
+                | Route::Report(Report::Metrics)
                 | Route::Core
                 | Route::Groups
                 | Route::Group(_)
@@ -59,6 +68,14 @@ impl Asked {
                 | Route::OpenApi(_)
                 | Route::OpenApiV2,
             ) => vec![Attributes::url(&self.lower_case_method, &self.path)],
+        }
+    }
+
+    /// The verb and resource for metrics. They come from fixed tables, whatever the client sends.
+    pub fn labels(&self, route: Option<&Route>) -> [String; 2] {
+        match self.permissions(route).first().filter(|wanted| wanted.path.is_none()) {
+            Some(wanted) => [wanted.verb.into(), wanted.full_resource()],
+            None => [self.verb().into(), String::new()],
         }
     }
 
@@ -99,7 +116,7 @@ impl Asked {
         let parts: Vec<&str> = rest.split('/').collect();
         vec![match (verb, parts.as_slice()) {
             ("get", ["registry"]) => Attributes::url(verb, "/skein/v1/registry"),
-            ("get", ["cluster"]) => own(verb, "cluster/status"),
+            ("get", ["cluster" | "history"]) => own(verb, "cluster/status"),
             ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
             // These start pods or send packets.
             ("get", ["doctor"] | ["network", "check"]) | ("create", ["locate", _]) => {

@@ -100,6 +100,7 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         None => registry.passwords.user(&view, request.headers()).await,
     };
     let (path, is_head) = (request.uri().path().to_string(), request.method() == Method::HEAD);
+    let is_read = request.method().is_safe();
     let done = match user {
         Ok(user) => {
             entry.user.clone_from(&user);
@@ -113,6 +114,11 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
     };
     let mut answer = done.unwrap_or_else(|fault| refused(&path, &fault));
     entry.code = Some(answer.status().as_u16());
+    let labels = [
+        ("access", if is_read { "read" } else { "write" }.into()),
+        ("code", answer.status().as_str().into()),
+    ];
+    crate::metrics::METRICS.registry_requests.get_or_create(&labels).inc();
     if is_head {
         // Over HTTP/2 a body would break the stream.
         *answer.body_mut() = http_body_util::Empty::new().boxed();

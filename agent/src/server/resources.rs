@@ -138,7 +138,11 @@ fn field_selector(resource: &Resource, text: &str) -> Result<FieldSelector, ApiE
     FieldSelector::parse(resource.kind, text).map_err(|error| ApiError::BadRequest(error.to_string()))
 }
 
-async fn selection(objects: &Objects, resource: &Resource, query: &Query) -> Result<Selection, ApiError> {
+pub(super) async fn selection(
+    objects: &Objects,
+    resource: &Resource,
+    query: &Query,
+) -> Result<Selection, ApiError> {
     let labels = LabelSelector::parse(query.get("labelSelector").unwrap_or(""))
         .map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let fields = field_selector(resource, query.get("fieldSelector").unwrap_or(""))?;

@@ -105,7 +105,7 @@ fn exists(wanted: &Attributes<'_>) -> bool {
     let Attributes { verb, group, resource, subresource, path, .. } = *wanted;
     path.is_some()
         || group == "skein.dev"
-        || (resource, subresource) == ("nodes", "stats")
+        || matches!((resource, subresource), ("nodes", "stats" | "metrics"))
         || matches!(verb, "bind" | "escalate" | "impersonate")
         || discovery::is_served(group, resource, subresource, verb)
 }

@@ -37,6 +37,9 @@ pub async fn answer(server: &ApiServer, user: &User, rest: &str, request: Reques
     let parts: Vec<&str> = rest.split('/').collect();
     match (request.method().clone(), parts.as_slice()) {
         (Method::GET, ["cluster"]) => status::answer(cluster, &server.lifecycle).await,
+        (Method::GET, ["history"]) => {
+            http::reply(200, &crate::monitor::history::entries(&cluster.store.view()))
+        }
         (Method::GET, ["doctor"]) => {
             let has_joined = query.is_true("joined");
             let findings =

@@ -282,7 +282,7 @@ impl Watch {
 
     fn event(&mut self, kind: &str, object: Object) -> Vec<u8> {
         if !self.table {
-            return line(kind, object.0);
+            return line(kind, api::older::in_version_of(self.selection.kind, object).0);
         }
         let row = tables::row(self.selection.kind, &object, clock::wall(), self.include);
         let metadata = json!({"resourceVersion": object.resource_version()});

@@ -6,13 +6,14 @@ use crate::keyring::data_keys::KeyAccess;
 use crate::members::failure_detector::lead;
 use crate::members::probe::Pings;
 use crate::members::{reach, versions, voters};
+use crate::monitor::{Monitor, autoscaler, history};
 use crate::node::images;
 use crate::node::images::Images;
 use crate::recovery::{announcement, consistency};
 use crate::store::sessions;
 
 /// Runs until the process ends.
-pub async fn run(keyring: KeyAccess, pings: Arc<Pings>, images: Arc<Images>) {
+pub async fn run(keyring: KeyAccess, pings: Arc<Pings>, images: Arc<Images>, monitor: Arc<Monitor>) {
     let cluster = &keyring.cluster;
     let mut leadership = cluster.store.leadership();
     loop {
@@ -24,6 +25,8 @@ pub async fn run(keyring: KeyAccess, pings: Arc<Pings>, images: Arc<Images>) {
                 () = reach::run(cluster, &pings) => {}
                 () = announcement::announce(cluster) => {}
                 () = images::copies::repair::keep(&images) => {}
+                () = history::run(cluster, epoch) => {}
+                () = autoscaler::run(&monitor, &images.objects) => {}
                 () = consistency::run(cluster) => {}
                 () = versions::run(&cluster.store, epoch) => {}
                 () = crate::access::keeper::run(cluster) => {}

@@ -24,6 +24,7 @@ use crate::members::membership::Membership;
 use crate::members::probe::Pings;
 use crate::members::{address, duplicate_members, feed_candidates, gossip};
 use crate::mesh::Mesh;
+use crate::monitor::Monitor;
 use crate::node::build::Builder;
 use crate::node::fabric::paths::Paths;
 use crate::node::fabric::{self, Sources};
@@ -105,7 +106,8 @@ pub(super) async fn start(
         fencing: Arc::default(),
         lifecycle,
     });
-    let server = Arc::new(api_server(&host, &keyring));
+    let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
+    let server = Arc::new(api_server(&host, &keyring, &monitor));
     let peers = PeerServer {
         cluster: cluster.clone(),
         keyring: keyring.clone(),
@@ -116,12 +118,13 @@ pub(super) async fn start(
         images: host.images.clone(),
         runtime: host.runtime.clone(),
         fabric: host.fabric.clone(),
+        monitor: monitor.clone(),
     };
 
     spawn(feed_candidates::run(store.clone(), roster.clone(), cluster.me(), suspects.clone()));
     spawn(peer_requests::dispatch(Arc::new(peers), incoming));
     serve_clients(&server, &credential, api)?;
-    spawn(leader::run(keyring.clone(), pings, host.images.clone()));
+    spawn(leader::run(keyring.clone(), pings, host.images.clone(), monitor));
     spawn(controllers::run(cluster.clone()));
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
@@ -155,7 +158,7 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(shutdown::run(host));
 }
 
-fn api_server(host: &PodHost, keyring: &KeyAccess) -> ApiServer {
+fn api_server(host: &PodHost, keyring: &KeyAccess, monitor: &Arc<Monitor>) -> ApiServer {
     let PodHost { cluster, objects, images, runtime, fabric, addresses, lifecycle, .. } = host;
     let access = PodAccess { cluster: cluster.clone(), objects: objects.clone(), runtime: runtime.clone() };
     let builder = Builder {
@@ -172,6 +175,7 @@ fn api_server(host: &PodHost, keyring: &KeyAccess) -> ApiServer {
         images: images.clone(),
         access: Arc::new(access),
         builder: Arc::new(builder),
+        monitor: monitor.clone(),
         fabric: fabric.clone(),
         passwords: Arc::default(),
         authorizer: Authorizer::new(cluster.store.clone()),

@@ -1,11 +1,13 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod metrics;
 mod reviews;
 mod skein;
 
 use super::Kind;
 use crate::names::NameForm;
 use crate::{tables, validate};
+pub use metrics::METRICS;
 pub use reviews::REVIEWS;
 
 const BASE: Kind = Kind {
@@ -30,16 +32,14 @@ const BASE: Kind = Kind {
     validate_update: validate::nothing_changed,
 };
 
-/// Older API versions, for clients that still use them. Objects are stored, listed and watched in the newer
-/// version.
+/// Older API versions, for clients that still use them. Objects are stored in the newer version.
 pub static OLDER: [Kind; 1] = [Kind {
     group: "autoscaling",
     kind: "HorizontalPodAutoscaler",
     plural: "horizontalpodautoscalers",
     singular: "horizontalpodautoscaler",
-    verbs: &["create", "delete", "get", "patch", "update"],
+    verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
     type_name: "autoscaling.v1.HorizontalPodAutoscaler",
-    idle: true,
     ..BASE
 }];
 
@@ -70,7 +70,7 @@ pub static KINDS: [Kind; 41] = [
         singular: "node",
         short_names: &["no"],
         namespaced: false,
-        subresources: &["status"],
+        subresources: &["proxy", "status"],
         type_name: "core.v1.Node",
         selectable_fields: &["spec.unschedulable"],
         columns: tables::NODE,
@@ -401,7 +401,7 @@ pub static KINDS: [Kind; 41] = [
         categories: &["all"],
         subresources: &["status"],
         type_name: "autoscaling.v2.HorizontalPodAutoscaler",
-        idle: true,
+        validate: validate::autoscaler::check,
         columns: tables::AUTOSCALER,
         cells: tables::rest::autoscaler,
         ..BASE

@@ -47,6 +47,7 @@ pub struct AccessStatus {
     pub bindings: Vec<String>,
     /// Those with Pod Security labels.
     pub namespaces: Vec<String>,
+    pub autoscalers: Vec<String>,
     /// Users' cluster roles with the name of a default role.
     pub kept_roles: Vec<String>,
 }
@@ -61,12 +62,24 @@ impl AccessStatus {
         let notes = [
             (format!("these role bindings {when}"), &self.bindings),
             (format!("the Pod Security labels of these namespaces {when}"), &self.namespaces),
+            (format!("these autoscalers {when}"), &self.autoscalers),
             ("these cluster roles replace default roles until you delete them".into(), &self.kept_roles),
         ];
         let notes = notes.into_iter().filter(|(_, names)| !names.is_empty());
         let escaped = |names: &[String]| names.join(", ").escape_debug().to_string();
         notes.map(|(what, names)| format!("{what}: {}", escaped(names))).collect()
     }
+}
+
+/// An item of the response of `GET history`, and its stored form.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HistoryEntry {
+    /// RFC 3339, by the leader's clock.
+    pub time: String,
+    pub event: String,
+    pub node: String,
+    pub detail: String,
 }
 
 /// One node in [`ClusterStatus`]. State and role are strings, so that a newer agent's values can be printed.

@@ -48,13 +48,15 @@ pub fn disruption_budget(object: &Object, now: Timestamp) -> Vec<Value> {
 pub fn autoscaler(object: &Object, now: Timestamp) -> Vec<Value> {
     let reference = &object.0["spec"]["scaleTargetRef"];
     let text = |value: &Value| value.as_str().unwrap_or("").to_string();
-    let targets = object.list("/spec/metrics").iter().map(|metric| {
-        let target = &metric["resource"]["target"];
-        let wanted = match target["averageUtilization"].as_i64() {
-            Some(percent) => format!("{percent}%"),
-            None => text(&target["averageValue"]),
-        };
-        format!("{}: <unknown>/{wanted}", text(&metric["resource"]["name"]))
+    let amount = |value: &Value| match (value["averageUtilization"].as_i64(), value["averageValue"].as_str())
+    {
+        (Some(percent), _) => format!("{percent}%"),
+        (None, value) => value.unwrap_or("<unknown>").into(),
+    };
+    let targets = object.list("/spec/metrics").iter().enumerate().map(|(index, metric)| {
+        let source = if metric["type"] == "ContainerResource" { "containerResource" } else { "resource" };
+        let current = amount(&object.0["status"]["currentMetrics"][index][source]["current"]);
+        format!("{}: {current}/{}", text(&metric[source]["name"]), amount(&metric[source]["target"]))
     });
     vec![
         json!(object.name()),

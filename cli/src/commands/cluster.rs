@@ -167,6 +167,11 @@ pub enum Cluster {
         #[command(flatten)]
         output: super::Output,
     },
+    /// Show the last 1,000 node failures and returns, elections, voter changes and upgrades.
+    History {
+        #[command(flatten)]
+        output: super::Output,
+    },
     /// Recover from a permanent loss of quorum. Without --yes, only shows the plan.
     Recover {
         /// Name of a voter that is destroyed or permanently powered off (repeatable).
@@ -222,6 +227,7 @@ impl Cluster {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Cluster::Status { output } => status(client, &output).await,
+            Cluster::History { output } => history(client, &output).await,
             Cluster::Voters { count } => {
                 client.put::<Value>("/skein/v1/voters", &VoterCount { count: count.as_str().into() }).await?;
                 println!("Voters: {count}. 'skein cluster status' shows which nodes are voters.");
@@ -258,6 +264,21 @@ impl Cluster {
             }
         }
     }
+}
+
+async fn history(client: &Client, output: &super::Output) -> Result<(), CommandError> {
+    let entries = client.get("/skein/v1/history").await?;
+    match output.format {
+        Some(output::Format::Yaml) => output::raw(&output::yaml(&entries)),
+        Some(output::Format::Json) => output::raw(&output::json(&entries)),
+        _ => {
+            let entries: Vec<api::skein_v1::HistoryEntry> = decode(entries)?;
+            let rows: Vec<_> =
+                entries.into_iter().map(|one| vec![one.time, one.event, one.node, one.detail]).collect();
+            output::print(&output::layout(&["TIME", "EVENT", "NODE", "DETAIL"].map(String::from), &rows));
+        }
+    }
+    Ok(())
 }
 
 pub async fn status(client: &Client, output: &super::Output) -> Result<(), CommandError> {

@@ -211,7 +211,7 @@ const TABLE: &[(&str, Hint)] = &[
     ("cluster-info", STATUS),
     ("api-resources", Kubectl),
     ("api-versions", Kubectl),
-    ("autoscale", Workaround("'skein scale NAME --replicas=3' sets the number of replicas")),
+    ("autoscale", Kubectl),
     ("certificate", Kubectl),
     ("create service", Instead("use 'skein expose deployment/NAME --port=80'")),
     ("create clusterrole", Kubectl),

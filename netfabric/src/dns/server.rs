@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
-
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, CNAME, NS, PTR, SOA, SRV, TXT};
@@ -31,6 +31,17 @@ const ALIASES_MAX: usize = 8;
 
 /// Holds a burst from one client, so that the queries of others are not dropped with it.
 const UDP_BUFFER: usize = 4 << 20;
+
+/// The response codes that are counted separately. The last count is of all others.
+const COUNTED: [ResponseCode; 3] = [ResponseCode::NoError, ResponseCode::NXDomain, ResponseCode::ServFail];
+static RESPONSES: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
+
+/// The number of responses by code since the process started.
+pub fn responses() -> impl Iterator<Item = (&'static str, u64)> {
+    ["NOERROR", "NXDOMAIN", "SERVFAIL", "other"]
+        .into_iter()
+        .zip(RESPONSES.iter().map(|count| count.load(Relaxed)))
+}
 
 /// Why the server failed to start.
 #[derive(Debug, thiserror::Error)]
@@ -270,6 +281,8 @@ impl Handler {
             return failure(ResponseCode::FormErr);
         };
         let answer = self.answer(&request).await;
+        RESPONSES[COUNTED.iter().position(|code| *code == answer.code).unwrap_or(COUNTED.len())]
+            .fetch_add(1, Relaxed);
         // Operators turn the query log on with this target.
         tracing::info!(
             target: "hickory_server",

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -32,49 +32,70 @@ pub struct Process {
     pub command: String,
 }
 
+/// What a container's cgroup has counted. What cannot be read is zero, because the container may end at any time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counters {
+    pub cpu_ns: u64,
+    pub periods: u64,
+    pub throttled_periods: u64,
+    pub throttled_ns: u64,
+    pub memory_bytes: u64,
+    pub working_set_bytes: u64,
+    pub anonymous_bytes: u64,
+    pub cache_bytes: u64,
+    pub memory_limit_bytes: Option<u64>,
+    pub oom_kills: u64,
+    pub threads: u64,
+}
+
 impl Cgroups {
-    /// What cannot be read is nothing: the container may end meanwhile.
-    pub fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
+    pub fn counters(&self, uid: &PodUid, name: &ContainerName) -> Counters {
         let path = self.container(uid, name);
-        let at = |controller: &str| -> Option<PathBuf> {
+        let read = |controller: &str, file: &str| {
             let wanted =
                 |h: &&super::Hierarchy| self.unified || h.controllers.iter().any(|c| c == controller);
-            self.hierarchies.iter().find(wanted).map(|h| below(&h.mount, &path))
+            let directory = self.hierarchies.iter().find(wanted).map(|h| below(&h.mount, &path));
+            directory.and_then(|directory| fs::read_to_string(directory.join(file)).ok()).unwrap_or_default()
         };
-        let (cpu, memory) = (at("cpuacct").unwrap_or_default(), at("memory").unwrap_or_default());
-        let (cpu_ns, used, limit, idle) = match self.unified {
-            true => (
-                field(&cpu.join("cpu.stat"), "usage_usec") * 1000,
-                "memory.current",
-                "memory.max",
-                "inactive_file",
-            ),
-            false => (
-                number(&cpu.join("cpuacct.usage")),
-                "memory.usage_in_bytes",
-                "memory.limit_in_bytes",
-                "total_inactive_file",
-            ),
+        let named = |v2, v1| if self.unified { v2 } else { v1 };
+        let (cpu, memory) = (read("cpu", "cpu.stat"), read("memory", "memory.stat"));
+        let (cpu_ns, throttled_ns) = match self.unified {
+            true => (field(&cpu, "usage_usec") * 1000, field(&cpu, "throttled_usec") * 1000),
+            false => (number(&read("cpuacct", "cpuacct.usage")), field(&cpu, "throttled_time")),
         };
-        let idle = field(&memory.join("memory.stat"), idle);
-        let limit = Some(number(&memory.join(limit))).filter(|limit| (1..NO_LIMIT).contains(limit));
-        let pids = self.pids(&path).unwrap_or_default();
-        Usage {
+        let memory_bytes = number(&read("memory", named("memory.current", "memory.usage_in_bytes")));
+        let limit = number(&read("memory", named("memory.max", "memory.limit_in_bytes")));
+        Counters {
             cpu_ns,
-            memory_bytes: number(&memory.join(used)).saturating_sub(idle),
-            memory_limit_bytes: limit,
-            processes: pids.into_iter().filter_map(process).collect(),
+            periods: field(&cpu, "nr_periods"),
+            throttled_periods: field(&cpu, "nr_throttled"),
+            throttled_ns,
+            memory_bytes,
+            working_set_bytes: memory_bytes
+                .saturating_sub(field(&memory, named("inactive_file", "total_inactive_file"))),
+            anonymous_bytes: field(&memory, named("anon", "total_rss")),
+            cache_bytes: field(&memory, named("file", "total_cache")),
+            memory_limit_bytes: Some(limit).filter(|limit| (1..NO_LIMIT).contains(limit)),
+            oom_kills: field(&read("memory", named("memory.events", "memory.oom_control")), "oom_kill"),
+            threads: number(&read("pids", "pids.current")),
         }
+    }
+
+    pub fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
+        let Counters { cpu_ns, working_set_bytes, memory_limit_bytes, .. } = self.counters(uid, name);
+        let pids = self.pids(&self.container(uid, name)).unwrap_or_default();
+        let processes = pids.into_iter().filter_map(process).collect();
+        Usage { cpu_ns, memory_bytes: working_set_bytes, memory_limit_bytes, processes }
     }
 }
 
 /// Zero also for `max`.
-fn number(file: &Path) -> u64 {
-    fs::read_to_string(file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+fn number(text: &str) -> u64 {
+    text.trim().parse().unwrap_or(0)
 }
 
-fn field(file: &Path, name: &str) -> u64 {
-    let text = fs::read_to_string(file).unwrap_or_default();
+fn field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
 }

@@ -84,6 +84,11 @@ impl Runtime {
         }
     }
 
+    pub async fn counters(&self, uid: &PodUid, name: &ContainerName) -> crate::cgroup::Counters {
+        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        blocking(move || inner.cgroups.counters(&uid, &name)).await
+    }
+
     /// What a container uses by now.
     pub async fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
         let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());

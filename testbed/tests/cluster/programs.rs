@@ -8,17 +8,30 @@ use testbed::{Kind, images};
 
 use crate::partitions::file;
 use crate::postgres::CLIENT;
-use crate::world::{World, app};
+use crate::world::{World, app, pod};
+
+/// Copies an installed program to a node's /srv.
+fn copy(world: &World, name: &str, index: usize) {
+    let (from, to) = (images::cache().join("programs").join(name), world.host(index).srv_path());
+    let copied = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
+    assert!(copied.unwrap().success(), "run 'scripts/setup.sh programs' first");
+}
+
+fn curl(world: &World, words: &[&str]) -> String {
+    world.bed.outside().run([&["curl", "-sm2", "--noproxy", "*"], words].concat()).unwrap().stdout
+}
+
+/// Whether a query to Prometheus on the first node finds any series.
+fn has_result(world: &World, query: &str) -> bool {
+    let found = curl(world, &["10.77.0.11:9090/api/v1/query", "--data-urlencode", &format!("query={query}")]);
+    serde_json::from_str::<Value>(&found).unwrap_or_default()["data"]["result"][0].is_object()
+}
 
 fn install(world: &World) {
-    let (cache, srv) = (images::cache(), |index| world.host(index).srv_path());
-    for name in ["bin/traefik", "bin/prometheus", "patroni"] {
-        for index in if name == "patroni" { 1..3 } else { 0..1 } {
-            let mut copy = std::process::Command::new("cp");
-            let copied = copy.arg("-rL").arg(cache.join("programs").join(name)).arg(srv(index)).status();
-            assert!(copied.unwrap().success(), "run 'scripts/setup.sh programs' first");
-        }
+    for (name, index) in [("bin/traefik", 0), ("bin/prometheus", 0), ("patroni", 1), ("patroni", 2)] {
+        copy(world, name, index);
     }
+    let (cache, srv) = (images::cache(), |index| world.host(index).srv_path());
     std::fs::copy(images::postgres_with_python(&cache).unwrap(), srv(0).join("postgres.tar")).unwrap();
     world.run(0, &["skein", "load", "/srv/postgres.tar"]);
     world.host(0).command(["skein", "apply", "-f", "-"]).stdin(include_str!("programs.yaml")).ok().unwrap();
@@ -39,9 +52,6 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
             );
         }
     };
-    let curl = |words: &[&str]| {
-        world.bed.outside().run([&["curl", "-sm2", "--noproxy", "*"], words].concat()).unwrap()
-    };
     let traefik_routes = |name: &str| {
         world.apply(0, &app(name, 1));
         world.run(0, &["skein", "expose", &format!("deployment/{name}"), "--port=8080"]);
@@ -50,13 +60,9 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
         let spec = json!({"ingressClassName": "traefik", "rules": [rule]});
         world.apply(0, &json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name}, "spec": spec}));
         let host = format!("host: {name}");
-        until("Traefik serves the Ingress", &|| curl(&["-H", &host, "10.77.0.11:8000"]).stdout == "hello\n");
+        until("Traefik serves the Ingress", &|| curl(&world, &["-H", &host, "10.77.0.11:8000"]) == "hello\n");
     };
-    let prometheus_finds = |query: &str| {
-        let words = ["10.77.0.11:9090/api/v1/query", "--data-urlencode", &format!("query={query} == 1")];
-        let found = || serde_json::from_str::<Value>(&curl(&words).stdout).unwrap_or_default();
-        until(&format!("Prometheus has {query}"), &|| found()["data"]["result"][0].is_object());
-    };
+    let prometheus_finds = |query: &str| until(query, &|| has_result(&world, &format!("{query} == 1")));
     let lines = |text: String| text.lines().map(String::from).collect::<BTreeSet<_>>();
     let acknowledged = || lines(file(&world, 0, "acknowledged"));
     let commits_continue = || {
@@ -100,4 +106,38 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
         let denied = host.run(["cat", "/var/lib/skein/audit/denied.log"]).unwrap().stdout;
         assert_eq!(denied, "", "no request with a token was rejected");
     }
+}
+
+#[test]
+fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
+    let world = World::of(3, "alerts");
+    copy(&world, "bin/prometheus", 0);
+    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring");
+    for name in ["prometheus.yml", "alerts.yml"] {
+        std::fs::copy(format!("{examples}/{name}"), world.host(0).srv_path().join(name)).unwrap();
+    }
+    // The commands of docs/monitoring.md.
+    let setup = "skein create serviceaccount prometheus
+        for role in system:monitoring skein:cluster-viewer; do
+            skein create clusterrolebinding prometheus-$role --clusterrole=$role --serviceaccount=default:prometheus
+        done";
+    world.run(0, &["sh", "-ec", setup]);
+    let mut pod = pod("prometheus", "exec /srv/prometheus --config.file=/srv/prometheus.yml", "Always");
+    let spec = &mut pod["spec"];
+    (spec["nodeName"], spec["serviceAccountName"]) = (json!("host1"), json!("prometheus"));
+    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+    spec["containers"][0]["ports"] = json!([{"containerPort": 9090, "hostPort": 9090}]);
+    world.apply(0, &pod);
+    let finds = |query: &str| world.until(&format!("Prometheus has {query}"), || has_result(&world, query));
+    finds("count(up == 1) == 6");
+    finds("sum(skein_raft_is_leader) == 1");
+    finds("rate(container_cpu_usage_seconds_total{pod='prometheus', image!=''}[1m]) > 0");
+    assert!(!has_result(
+        &world,
+        "ALERTS{alertname=~'SkeinNodeDown|SkeinNoLeader|SkeinQuorumAtRisk|.*Expiring'}"
+    ));
+    world.host(2).kill(Kind::Silent).unwrap();
+    finds("ALERTS{alertname='SkeinNodeDown', name='host3', alertstate='firing'}");
+    finds("ALERTS{alertname='SkeinQuorumAtRisk'}");
 }

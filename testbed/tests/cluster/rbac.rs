@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::kinds::{KINDS, Kind, OLDER, REVIEWS};
+use api::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
 use serde_json::{Value, json};
 use testbed::Kind as Death;
 
@@ -133,6 +133,15 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 }
             }
         }
+        for (kind, namespace) in
+            METRICS.iter().flat_map(|kind| [None, Some("team"), Some("default")].map(|one| (kind, one)))
+        {
+            add(
+                &kind.path(namespace),
+                is_get && kind.namespaced && namespace == Some("team"),
+                Needs::NamespaceAdmin,
+            );
+        }
         add("/api/v1/namespaces/team", is_get, Needs::NamespaceAdmin);
         for path in own_paths("team").into_iter().chain(own_paths("default")) {
             let last = path.rsplit('/').next().unwrap();
@@ -149,9 +158,18 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         let discovery = "/version /api /api/v1 /apis /apis/apps /apis/apps/v1 /openapi/v2 /openapi/v3 /openapi/v3/api/v1 \
             /.well-known/openid-configuration /openid/v1/jwks";
         discovery.split_whitespace().for_each(|path| add(path, is_get, Needs::Login));
-        ["/", "/metrics", "/skein/v1", "/skein/v1/unknown"]
-            .iter()
-            .for_each(|path| add(path, false, Needs::More));
+        [
+            "/",
+            "/metrics",
+            "/metrics/cadvisor",
+            "/metrics/resource",
+            "/stats/summary",
+            "/stats/usage",
+            "/skein/v1",
+            "/skein/v1/unknown",
+        ]
+        .iter()
+        .for_each(|path| add(path, false, Needs::More));
     }
     routes
 }

@@ -4,13 +4,13 @@ use super::circles;
 
 /// The agent's top-level modules, from the bottom up. Each may use all that come before it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("base", &["timing", "clock", "config", "restart", "testing"]),
+    ("base", &["timing", "clock", "config", "metrics", "restart", "testing"]),
     ("transport and identity", &["identity", "mesh"]),
     ("store", &["store", "cluster", "events"]),
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
     ("access", &["access"]),
     ("objects", &["objects", "controllers"]),
-    ("node", &["node", "doctor"]),
+    ("node", &["node", "doctor", "monitor"]),
     ("server", &["server"]),
     ("start", &["start", "fuzzing"]),
 ];

@@ -9,11 +9,6 @@ use crate::cluster::Cluster;
 use crate::mesh::wire::{Request, Response};
 use crate::server::http::{self, Reply};
 
-/// A clock tick of /proc on Linux.
-const TICK_NS: u64 = 10_000_000;
-/// Columns of /proc/stat's first line: user, nice, system, irq, softirq.
-const BUSY: [usize; 5] = [1, 2, 3, 6, 7];
-
 pub async fn answer(cluster: &Cluster, name: &str) -> Reply {
     let member = cluster.roster.by_name(name);
     let node = member
@@ -31,28 +26,6 @@ pub async fn answer(cluster: &Cluster, name: &str) -> Reply {
 
 /// This node's usage, as JSON.
 pub fn here() -> Vec<u8> {
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    json!(usage(&read("/proc/stat"), &read("/proc/meminfo"))).to_string().into_bytes()
-}
-
-fn usage(stat: &str, meminfo: &str) -> ResourceUsage {
-    let number = |text: &str, name: &str, column: usize| {
-        let line = text.lines().find(|line| line.starts_with(name));
-        line.and_then(|line| line.split_whitespace().nth(column)?.parse::<u64>().ok()).unwrap_or(0)
-    };
-    let ticks: u64 = BUSY.iter().map(|column| number(stat, "cpu ", *column)).sum();
-    let kilobytes = number(meminfo, "MemTotal:", 1).saturating_sub(number(meminfo, "MemAvailable:", 1));
-    ResourceUsage { cpu_ns: ticks.wrapping_mul(TICK_NS), memory_bytes: kilobytes << 10 }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn idle_time_and_caches_do_not_count() {
-        let meminfo = "MemTotal:  100 kB\nMemFree:  5 kB\nMemAvailable:  98 kB\n";
-        let used = usage("cpu  1 2 3 900 800 4 5 700 1 0\ncpu0 1 1 1\n", meminfo);
-        assert_eq!(json!(used), json!({"cpu_ns": 150_000_000, "memory_bytes": 2048}));
-    }
+    let (used, _) = crate::monitor::usage::machine();
+    json!(ResourceUsage { cpu_ns: used.cpu_ns, memory_bytes: used.memory_bytes }).to_string().into_bytes()
 }

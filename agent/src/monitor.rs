@@ -1,0 +1,143 @@
+//! Observes the node and the cluster: Prometheus metrics, resource usage, autoscaling and the cluster's history.
+//!
+//! Nothing is measured until someone asks, and no sample is written to the store.
+
+pub(crate) mod autoscaler;
+mod containers;
+pub(crate) mod history;
+mod page;
+mod state;
+pub(crate) mod usage;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use api::errors::ApiError;
+use futures_util::StreamExt;
+use raft_store::version;
+use runtime::Runtime;
+
+use crate::cluster::Cluster;
+use crate::identity::credential::Credential;
+use crate::mesh::wire::{Request, Response};
+use usage::{NodeUsage, Sampler};
+
+/// How long a node may take to report. Its first sample takes a second.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of nodes that are asked at once.
+const CONCURRENT: usize = 64;
+
+/// What a node reports about itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Report {
+    Metrics,
+    /// Container metrics under cAdvisor's names.
+    Containers,
+    /// The kubelet's resource metrics.
+    Resources,
+    /// The kubelet's summary, in JSON.
+    Summary,
+    /// A [`NodeUsage`] in JSON, for other nodes.
+    Usage,
+}
+
+impl Report {
+    const PATHS: [(Report, &str); 5] = [
+        (Report::Metrics, "metrics"),
+        (Report::Containers, "metrics/cadvisor"),
+        (Report::Resources, "metrics/resource"),
+        (Report::Summary, "stats/summary"),
+        (Report::Usage, "stats/usage"),
+    ];
+
+    pub fn at(path: &str) -> Option<Report> {
+        Report::PATHS.iter().find(|(_, own)| *own == path).map(|(report, _)| *report)
+    }
+
+    fn path(self) -> &'static str {
+        Report::PATHS.iter().find(|(own, _)| *own == self).map_or("", |(_, path)| path)
+    }
+
+    pub fn media_type(self) -> &'static str {
+        match self {
+            Report::Summary | Report::Usage => "application/json",
+            _ => "text/plain; version=0.0.4; charset=utf-8",
+        }
+    }
+}
+
+pub struct Monitor {
+    pub cluster: Arc<Cluster>,
+    runtime: Arc<Runtime>,
+    credential: Credential,
+    sampler: Sampler,
+    counts: Mutex<state::Counts>,
+}
+
+impl Monitor {
+    pub fn new(cluster: Arc<Cluster>, runtime: Arc<Runtime>, credential: Credential) -> Monitor {
+        Monitor { cluster, runtime, credential, sampler: Sampler::default(), counts: Mutex::default() }
+    }
+
+    /// This node's report.
+    pub async fn report(&self, report: Report) -> Vec<u8> {
+        let name = self.cluster.name();
+        let text = match report {
+            Report::Metrics => state::page(self).await,
+            Report::Containers => containers::cadvisor(&usage::read(&self.runtime).await),
+            Report::Resources => containers::resources(&usage::read(&self.runtime).await),
+            Report::Summary => {
+                containers::summary(name, &*self.sampler.sample(&self.runtime).await).to_string()
+            }
+            Report::Usage => serde_json::json!(*self.sampler.sample(&self.runtime).await).to_string(),
+        };
+        text.into_bytes()
+    }
+
+    /// Handles another node's request.
+    pub async fn handle(&self, path: &str) -> Response {
+        match Report::at(path) {
+            Some(report) => Response::Usage(self.report(report).await),
+            None => Response::Refused(format!("this node's release does not report {path}")),
+        }
+    }
+
+    /// Any node's report.
+    pub async fn report_of(&self, node: &str, report: Report) -> Result<Vec<u8>, ApiError> {
+        let missing = || ApiError::NotFound { resource: "nodes".into(), name: node.into() };
+        let id = self.cluster.roster.by_name(node).ok_or_else(missing)?.node_id();
+        if id == self.cluster.me() {
+            return Ok(self.report(report).await);
+        }
+        let unavailable = |why: &str| ApiError::Unavailable(format!("{node} did not report: {why}"));
+        if self.cluster.store.view().version() < version::MONITORING {
+            return Err(unavailable("metrics of other nodes are available once every node is upgraded"));
+        }
+        if self.cluster.suspects.borrow().contains(&id) {
+            return Err(unavailable("it is unreachable"));
+        }
+        match tokio::time::timeout(
+            TIMEOUT,
+            self.cluster.mesh.request(id, Request::Report(report.path().into())),
+        )
+        .await
+        {
+            Ok(Ok(Response::Usage(bytes))) => Ok(bytes),
+            Ok(Ok(Response::Refused(why))) => Err(unavailable(&why)),
+            Ok(Err(error)) => Err(unavailable(&error.to_string())),
+            Ok(Ok(_)) | Err(_) => Err(unavailable("no valid response arrived in time")),
+        }
+    }
+
+    /// The usage of those of these nodes that respond.
+    pub async fn usage_of(&self, nodes: impl IntoIterator<Item = String>) -> BTreeMap<String, NodeUsage> {
+        let nodes: std::collections::BTreeSet<String> = nodes.into_iter().collect();
+        let usage = |node: String| async move {
+            let bytes = self.report_of(&node, Report::Usage).await.ok()?;
+            Some((node, serde_json::from_slice(&bytes).ok()?))
+        };
+        let responses = futures_util::stream::iter(nodes).map(usage).buffer_unordered(CONCURRENT);
+        responses.filter_map(std::future::ready).collect().await
+    }
+}

@@ -1,0 +1,128 @@
+//! Presents container usage under the names of cAdvisor and the kubelet, which existing dashboards query.
+
+use serde_json::{Value, json};
+
+use super::page::{Labels, Page, labels};
+use super::usage::{ContainerUsage, NodeUsage, PodUsage, Used};
+
+type Column = (&'static str, &'static str, fn(&ContainerUsage) -> Option<f64>);
+
+fn seconds(nanoseconds: u64) -> f64 {
+    nanoseconds as f64 / 1e9
+}
+
+/// The first three are also the kubelet's resource metrics.
+const COLUMNS: [Column; 12] = [
+    ("container_cpu_usage_seconds_total", "CPU time", |c| Some(seconds(c.used.cpu_ns))),
+    ("container_memory_working_set_bytes", "Memory that cannot be reclaimed", |c| {
+        Some(c.used.memory_bytes as f64)
+    }),
+    ("container_start_time_seconds", "When the container started", |c| Some(c.started.as_second() as f64)),
+    ("container_memory_usage_bytes", "Memory including all caches", |c| Some(c.counters.memory_bytes as f64)),
+    ("container_memory_rss", "Anonymous memory", |c| Some(c.counters.anonymous_bytes as f64)),
+    ("container_memory_cache", "Page cache", |c| Some(c.counters.cache_bytes as f64)),
+    ("container_spec_memory_limit_bytes", "Memory limit, or 0", |c| {
+        Some(c.counters.memory_limit_bytes.unwrap_or(0) as f64)
+    }),
+    ("container_cpu_cfs_periods_total", "Periods under a CPU limit", |c| {
+        limited(c, c.counters.periods as f64)
+    }),
+    ("container_cpu_cfs_throttled_periods_total", "Periods in which the limit was reached", |c| {
+        limited(c, c.counters.throttled_periods as f64)
+    }),
+    ("container_cpu_cfs_throttled_seconds_total", "Time spent throttled", |c| {
+        limited(c, seconds(c.counters.throttled_ns))
+    }),
+    ("container_oom_events_total", "Processes killed for lack of memory", |c| {
+        Some(c.counters.oom_kills as f64)
+    }),
+    ("container_threads", "Processes and threads", |c| Some(c.counters.threads as f64)),
+];
+
+fn limited(container: &ContainerUsage, value: f64) -> Option<f64> {
+    (container.counters.periods > 0).then_some(value)
+}
+
+fn of_pod(pod: &PodUsage) -> Labels {
+    labels([("namespace", &pod.namespace), ("pod", &pod.name)])
+}
+
+/// `more` gives further labels from a pod's UID and a container's name and image.
+fn add_columns(page: &mut Page, node: &NodeUsage, columns: &[Column], more: fn(&str, &str, &str) -> Labels) {
+    for (metric, help, value) in columns {
+        let rows = node.pods.iter().flat_map(|(uid, pod)| {
+            pod.containers.iter().filter_map(move |(name, container)| {
+                let all = [of_pod(pod), labels([("container", name)]), more(uid, name, &container.image)];
+                Some((all.concat(), value(container)?))
+            })
+        });
+        page.add(metric, help, rows);
+    }
+}
+
+/// `/metrics/cadvisor`.
+pub fn cadvisor(node: &NodeUsage) -> String {
+    let mut page = Page::default();
+    // Dashboards select containers by a non-empty `image` or `name`.
+    let more =
+        |uid: &str, name: &str, image: &str| labels([("name", &format!("{uid}/{name}")), ("image", image)]);
+    add_columns(&mut page, node, &COLUMNS, more);
+    for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
+        let rows = node.pods.iter().filter_map(|(uid, pod)| {
+            let image = &pod.containers.values().next()?.image;
+            let all = [of_pod(pod), labels([("interface", "eth0"), ("name", uid), ("image", image)])];
+            Some((all.concat(), pod.network?[index] as f64))
+        });
+        page.add(&format!("container_network_{direction}_bytes_total"), "The pod's network traffic", rows);
+    }
+    page.gauge(
+        "machine_cpu_cores",
+        "CPU cores",
+        std::thread::available_parallelism().map_or(0, usize::from) as f64,
+    );
+    page.gauge("machine_memory_bytes", "Installed memory", node.memory_total as f64);
+    page.text()
+}
+
+/// `/metrics/resource`.
+pub fn resources(node: &NodeUsage) -> String {
+    let mut page = Page::default();
+    add_columns(&mut page, node, &COLUMNS[..3], |_, _, _| Vec::new());
+    let pods: Vec<(Labels, Used)> = node.pods.values().map(|pod| (of_pod(pod), pod.total())).collect();
+    for (scope, rows) in [("pod", pods), ("node", vec![(Vec::new(), node.used)])] {
+        let cpu = rows.iter().map(|(labels, used)| (labels.clone(), seconds(used.cpu_ns)));
+        page.add(&format!("{scope}_cpu_usage_seconds_total"), COLUMNS[0].1, cpu);
+        let memory = rows.iter().map(|(labels, used)| (labels.clone(), used.memory_bytes as f64));
+        page.add(&format!("{scope}_memory_working_set_bytes"), COLUMNS[1].1, memory);
+    }
+    page.text()
+}
+
+/// `/stats/summary`.
+pub fn summary(name: &str, node: &NodeUsage) -> Value {
+    let time = api::duration::rfc3339(node.time);
+    let with = |used: Used, mut fields: Value| {
+        fields["cpu"] =
+            json!({"time": time, "usageNanoCores": used.nanocores, "usageCoreNanoSeconds": used.cpu_ns});
+        fields["memory"] = json!({"time": time, "workingSetBytes": used.memory_bytes});
+        fields
+    };
+    let pods = node.pods.iter().map(|(uid, pod)| {
+        let containers = pod.containers.iter().map(|(name, container)| {
+            with(
+                container.used,
+                json!({"name": name, "startTime": api::duration::rfc3339(container.started)}),
+            )
+        });
+        let network =
+            pod.network.map(|[rx, tx]| json!({"time": time, "name": "eth0", "rxBytes": rx, "txBytes": tx}));
+        let reference = json!({"name": pod.name, "namespace": pod.namespace, "uid": uid});
+        with(
+            pod.total(),
+            json!({"podRef": reference, "containers": containers.collect::<Vec<_>>(), "network": network}),
+        )
+    });
+    let mut own = with(node.used, json!({"nodeName": name}));
+    own["memory"]["availableBytes"] = json!(node.memory_total.saturating_sub(node.used.memory_bytes));
+    json!({"node": own, "pods": pods.collect::<Vec<_>>()})
+}

@@ -1,0 +1,180 @@
+//! The cluster's history: a bounded record of node failures, elections, voter changes and upgrades.
+//!
+//! The leader compares the cluster with a stored summary, so a new leader also records what happened while none led.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::keys;
+use api::skein_v1::HistoryEntry;
+use api::typed::Node;
+use control::health::Health;
+use raft_store::{Epoch, View, version};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::cluster::Cluster;
+use crate::identity::roster;
+use crate::store::TransactionBuilder;
+use crate::store::object_cache::ObjectCache;
+use crate::{clock, timing};
+
+const SUMMARY: &str = "history/summary";
+/// Followed by the entry's number in 20 digits.
+const ENTRIES: &str = "history/entries/";
+const KEPT: u64 = 1000;
+/// The most entries in one write. The rest is summed up in one.
+const AT_ONCE: usize = 200;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Summary {
+    /// The number of entries ever recorded.
+    recorded: u64,
+    leader: String,
+    epoch: u64,
+    version: u32,
+    voters: BTreeSet<String>,
+    nodes: BTreeMap<String, NodeState>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct NodeState {
+    /// The event that led to its state: `NodeDied`, `AgentStopped`, or empty while it is healthy.
+    problem: String,
+    /// Empty until its agent reports it.
+    build: String,
+}
+
+/// The event, its node and its description for each difference.
+fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> {
+    let mut found = Vec::new();
+    let mut add = |event, node: &str, detail: String| found.push((event, node.to_string(), detail));
+    if (old.epoch, &old.leader) != (new.epoch, &new.leader) {
+        let previous = if old.leader.is_empty() {
+            String::new()
+        } else {
+            format!("the previous leader was {}", old.leader)
+        };
+        add("LeaderElected", &new.leader, previous);
+    }
+    for (name, now) in &new.nodes {
+        let Some(before) = old.nodes.get(name) else {
+            add(if old.recorded == 0 { "NodePresent" } else { "NodeJoined" }, name, now.build.clone());
+            continue;
+        };
+        match now.problem.as_str() {
+            _ if now.problem == before.problem => {}
+            "" => add("NodeReturned", name, String::new()),
+            "NodeDied" => add("NodeDied", name, "a majority of the voters cannot reach it".into()),
+            _ => add("AgentStopped", name, "the machine responds, but its agent does not".into()),
+        }
+        if now.build != before.build && !before.build.is_empty() && !now.build.is_empty() {
+            add("NodeUpgraded", name, format!("from {} to {}", before.build, now.build));
+        }
+    }
+    old.nodes
+        .keys()
+        .filter(|name| !new.nodes.contains_key(*name))
+        .for_each(|name| add("NodeRemoved", name, String::new()));
+    let voters = || format!("the voters are {}", Vec::from_iter(new.voters.iter().cloned()).join(", "));
+    new.voters.difference(&old.voters).for_each(|name| add("VoterAdded", name, voters()));
+    old.voters.difference(&new.voters).for_each(|name| add("VoterRemoved", name, voters()));
+    if old.version != new.version {
+        add("ClusterVersion", "", format!("the cluster version is {}", new.version));
+    }
+    if found.len() > AT_ONCE {
+        let more = format!("{} further changes at the same time", found.len() - AT_ONCE);
+        found.splice(AT_ONCE.., [("Omitted", String::new(), more)]);
+    }
+    found
+}
+
+/// The recorded entries, oldest first.
+pub fn entries(view: &View) -> Vec<HistoryEntry> {
+    view.prefix(ENTRIES.as_bytes(), None)
+        .filter_map(|entry| serde_json::from_slice(entry.value()).ok())
+        .collect()
+}
+
+/// Runs on the leader until the store stops.
+pub async fn run(cluster: &Cluster, epoch: Epoch) {
+    let mut updates = cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).membership();
+    let mut nodes = ObjectCache::of(Node::KIND, |node| {
+        let problem = match Health::of(node) {
+            Health::Healthy => "",
+            Health::AgentDown => "AgentStopped",
+            Health::Dead => "NodeDied",
+        };
+        let build =
+            Node::of(node).status().node_info().container_runtime_version().trim_start_matches("skein://");
+        Some(NodeState { problem: problem.into(), build: build.into() })
+    });
+    loop {
+        let view = updates.view();
+        nodes.follow(&view, |_, _, _| {});
+        if view.version() >= version::MONITORING && !record(cluster, epoch, &view, &nodes).await {
+            tokio::time::sleep(timing::REQUEST_DEADLINE).await;
+        } else if updates.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns whether the history is current.
+async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCache<NodeState>) -> bool {
+    let stored = view.get(SUMMARY.as_bytes());
+    let old: Summary =
+        stored.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default();
+    let members = roster::in_view(view);
+    let state =
+        |name: &str| nodes.get(&keys::object(Node::KIND, "", name).into_bytes()).cloned().unwrap_or_default();
+    let voters = members.iter().filter(|member| view.members().voters.contains(&member.node_id()));
+    let mut new = Summary {
+        recorded: old.recorded,
+        leader: cluster.name().into(),
+        epoch: epoch.0,
+        version: view.version().0,
+        voters: voters.map(|member| member.name.clone()).collect(),
+        nodes: members.iter().map(|member| (member.name.clone(), state(&member.name))).collect(),
+    };
+    if new == old {
+        return true;
+    }
+    let (time, key) = (api::duration::rfc3339(clock::wall()), |number: u64| format!("{ENTRIES}{number:020}"));
+    let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY, stored);
+    for (event, node, detail) in changes(&old, &new) {
+        let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };
+        plan = plan.put(&key(new.recorded), json!(entry).to_string());
+        if let Some(oldest) = new.recorded.checked_sub(KEPT) {
+            plan = plan.delete(&key(oldest));
+        }
+        new.recorded += 1;
+    }
+    cluster.store.transact(plan.put(SUMMARY, json!(new).to_string()).build(), Some(epoch)).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summary(epoch: u64, voters: &[&str], nodes: &[(&str, &str, &str)]) -> Summary {
+        let node = |(name, problem, build): &(&str, &str, &str)| {
+            (name.to_string(), NodeState { problem: problem.to_string(), build: build.to_string() })
+        };
+        let (leader, voters) = (voters[0].into(), voters.iter().map(|name| name.to_string()).collect());
+        Summary { recorded: 1, leader, epoch, version: 5, voters, nodes: nodes.iter().map(node).collect() }
+    }
+
+    #[test]
+    fn a_new_leader_records_everything_that_changed() {
+        let old =
+            summary(1, &["a", "b"], &[("a", "", "1"), ("b", "", "1"), ("c", "NodeDied", ""), ("d", "", "1")]);
+        let new =
+            summary(2, &["b", "c"], &[("a", "NodeDied", "1"), ("b", "", "2"), ("c", "", "2"), ("e", "", "")]);
+        let found: Vec<String> =
+            changes(&old, &new).iter().map(|(event, node, _)| format!("{event} {node}")).collect();
+        let expected = "LeaderElected b, NodeDied a, NodeUpgraded b, NodeReturned c, NodeJoined e, NodeRemoved d, VoterAdded c, VoterRemoved a";
+        assert_eq!((found.join(", ").as_str(), changes(&new, &new).len()), (expected, 0));
+    }
+}

@@ -1,0 +1,211 @@
+//! `/metrics`: this agent's counters, and the cluster's state as this node sees it. It needs no quorum.
+
+use std::path::PathBuf;
+use std::sync::PoisonError;
+
+use api::typed::{ConditionStatus, PersistentVolume, PersistentVolumeClaim, Pod};
+use api::{Object, keys};
+use control::directory::{provisioned_path, volume_node};
+use control::health::{Health, nodes_with_health};
+use nix::sys::statvfs::statvfs;
+use raft_store::{Status, View};
+
+use super::Monitor;
+use super::page::{Labels, Page, labels};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::identity::{pki, roster};
+use crate::metrics::METRICS;
+use crate::node::images::copies::report::ImageHealth;
+use crate::store::decode_object;
+use crate::store::object_cache::ObjectCache;
+
+const POD_STATES: [&str; 6] = ["unscheduled", "pending", "unready", "ready", "succeeded", "failed"];
+
+/// The objects that the leader counts, updated from scrape to scrape.
+pub struct Counts {
+    pods: ObjectCache<&'static str>,
+    claims: ObjectCache<String>,
+}
+
+impl Default for Counts {
+    fn default() -> Counts {
+        let phase =
+            |claim: &Object| Some(PersistentVolumeClaim::of(claim).status().phase().as_str().to_lowercase());
+        Counts {
+            pods: ObjectCache::of(Pod::KIND, pod_state),
+            claims: ObjectCache::of(PersistentVolumeClaim::KIND, phase),
+        }
+    }
+}
+
+fn pod_state(pod: &Object) -> Option<&'static str> {
+    let pod = Pod::of(pod);
+    let is_ready =
+        pod.status().conditions().any(|one| one.type_() == "Ready" && one.status() == ConditionStatus::True);
+    Some(match pod.status().phase().as_str() {
+        "Succeeded" => "succeeded",
+        "Failed" => "failed",
+        _ if pod.spec().node_name().is_empty() => "unscheduled",
+        "Running" if is_ready => "ready",
+        "Running" => "unready",
+        _ => "pending",
+    })
+}
+
+fn by<const N: usize>(label: &'static str, counts: [(&str, usize); N]) -> [(Labels, f64); N] {
+    counts.map(|(value, count)| (labels([(label, value)]), count as f64))
+}
+
+pub async fn page(monitor: &Monitor) -> String {
+    let (cluster, mut page) = (&monitor.cluster, Page::default());
+    let view = cluster.store.view();
+    METRICS.register(&mut page.0);
+    let build =
+        labels([("version", env!("CARGO_PKG_VERSION")), ("commit", cluster.config.commit.unwrap_or(""))]);
+    page.add("skein_build_info", "This agent's build", [(build, 1.0)]);
+    page.gauge("skein_cluster_version", "The cluster version", f64::from(view.version().0));
+    process(&mut page);
+    if let Some(status) = cluster.store.status().await {
+        raft(&mut page, cluster, &view, &status);
+    }
+    nodes(&mut page, cluster, &view);
+    traffic(&mut page);
+    let certificate = pki::certificate_der(&monitor.credential.certificate());
+    if let Ok((_, until)) = certificate.and_then(|certificate| pki::validity(&certificate)) {
+        page.gauge(
+            "skein_node_certificate_expiry_timestamp_seconds",
+            "When this node's certificate expires",
+            until as f64,
+        );
+    }
+    if cluster.store.leader() == Some(cluster.me()) {
+        objects(&mut page, monitor, &view);
+    }
+    disks(&mut page, cluster, &view).await;
+    page.text()
+}
+
+fn process(page: &mut Page) {
+    let cpu =
+        nix::time::clock_gettime(nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID).map(std::time::Duration::from);
+    page.add(
+        "process_cpu_seconds_total",
+        "The agent's CPU time",
+        cpu.map(|time| (Vec::new(), time.as_secs_f64())),
+    );
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let resident =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
+    page.gauge("process_resident_memory_bytes", "The agent's memory", resident.unwrap_or(0.0) * 1024.0);
+    let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+    page.gauge("process_open_fds", "The agent's open files", files as f64);
+}
+
+fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
+    let suspects = cluster.suspects();
+    let reachable = status.voters.iter().filter(|voter| !suspects.contains(voter)).count();
+    for (name, help, value) in [
+        ("raft_has_leader", "Whether this node knows a leader", u64::from(status.leader.is_some())),
+        ("raft_is_leader", "Whether this node is the leader", u64::from(status.leader == Some(status.id))),
+        ("raft_term", "The term, which rises with every election", status.term),
+        ("raft_commit_index", "The last log entry known to be committed", status.commit),
+        ("raft_applied_index", "The last log entry applied here", status.applied),
+        ("raft_voters", "Voters", status.voters.len() as u64),
+        ("raft_voters_reachable", "Voters that this node does not suspect", reachable as u64),
+        ("raft_disk_full", "Whether this node's store cannot write", u64::from(status.disk_full)),
+        ("store_keys", "Keys in the store", view.len() as u64),
+        ("store_bytes", "Size of the cluster state", view.bytes()),
+        ("store_limit_bytes", "The size at which creating objects fails", raft_store::limits::STATE_BYTES),
+        ("gossip_suspected_nodes", "Nodes that do not answer this node's gossip", suspects.len() as u64),
+    ] {
+        page.gauge(&format!("skein_{name}"), help, value as f64);
+    }
+}
+
+fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
+    let count = |wanted| nodes_with_health(view, |health| health == wanted).len();
+    let (dead, away) = (count(Health::Dead), count(Health::AgentDown));
+    let alive = view.prefix(roster::PREFIX.as_bytes(), None).count().saturating_sub(dead + away);
+    page.add(
+        "skein_nodes",
+        "Nodes by state",
+        by("state", [("alive", alive), ("agent-away", away), ("dead", dead)]),
+    );
+    if cluster.store.leader() == Some(cluster.me()) {
+        let down = nodes_with_health(view, |health| health != Health::Healthy);
+        let rows = down.iter().map(|name| (labels([("name", name)]), 1.0));
+        page.add("skein_node_down", "A node or its agent is down. Reported by the leader", rows);
+    }
+}
+
+fn traffic(page: &mut Page) {
+    let responses = netfabric::dns::responses().map(|(code, count)| (labels([("code", code)]), count as f64));
+    page.add("skein_dns_responses_total", "DNS responses", responses);
+    let totals = ingress::totals();
+    let requests = totals.iter().flat_map(|(name, totals)| {
+        let row = |(class, count): (usize, &u64)| {
+            (labels([("ingress", name), ("code", &format!("{class}xx"))]), *count as f64)
+        };
+        totals.by_class.iter().enumerate().filter(|(_, count)| **count > 0).map(row)
+    });
+    page.add("skein_ingress_requests_total", "Requests to the Ingress proxy", requests);
+    let seconds =
+        totals.iter().map(|(name, totals)| (labels([("ingress", name)]), totals.time.as_secs_f64()));
+    page.add("skein_ingress_request_seconds_total", "Time until the end of those requests", seconds);
+}
+
+fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
+    let Counts { pods, claims } = &mut *monitor.counts.lock().unwrap_or_else(PoisonError::into_inner);
+    pods.follow(view, |_, _, _| {});
+    claims.follow(view, |_, _, _| {});
+    let pods = POD_STATES.map(|state| (state, pods.all().filter(|own| **own == state).count()));
+    page.add("skein_pods", "Pods by state. Reported by the leader", by("state", pods));
+    let claims =
+        ["pending", "bound", "lost"].map(|phase| (phase, claims.all().filter(|own| *own == phase).count()));
+    page.add(
+        "skein_volume_claims",
+        "PersistentVolumeClaims by phase. Reported by the leader",
+        by("phase", claims),
+    );
+    let ImageHealth { lost, unavailable, under_replicated } =
+        ImageHealth::of(view, &monitor.cluster.suspects());
+    let images = [
+        ("lost", lost.len()),
+        ("unavailable", unavailable.len()),
+        ("under-replicated", under_replicated.len()),
+    ];
+    page.add(
+        "skein_images_at_risk",
+        "Images with too few copies. Reported by the leader",
+        by("state", images),
+    );
+}
+
+/// The data directory and this node's volumes. A volume reports the file system that it is on.
+async fn disks(page: &mut Page, cluster: &Cluster, view: &View) {
+    let volumes =
+        view.prefix(keys::prefix(PersistentVolume::KIND, None).as_bytes(), None).filter_map(|entry| {
+            let volume =
+                decode_object(entry).ok().filter(|volume| volume_node(volume) == Some(cluster.name()))?;
+            let claim = PersistentVolume::of(&volume).spec().claim_ref();
+            let claim = labels([("namespace", claim.namespace()), ("persistentvolumeclaim", claim.name())]);
+            Some((claim, PathBuf::from(provisioned_path(&volume)?)))
+        });
+    let volumes: Vec<(Labels, PathBuf)> = volumes.collect();
+    let data = vec![(Vec::new(), cluster.config.data.clone())];
+    for (prefix, places) in [("skein_disk", data), ("kubelet_volume_stats", volumes)] {
+        let measure = |(labels, path): (Labels, PathBuf)| {
+            let disk = statvfs(&path).ok()?;
+            let blocks = [disk.blocks(), disk.blocks_available(), disk.blocks() - disk.blocks_free()];
+            Some((labels, blocks.map(|count| (count * disk.fragment_size()) as f64)))
+        };
+        let sizes: Vec<_> = clock::blocking(move || places.into_iter().filter_map(measure).collect())
+            .await
+            .unwrap_or_default();
+        for (index, what) in ["capacity", "available", "used"].into_iter().enumerate() {
+            let rows = sizes.iter().map(|(labels, bytes)| (labels.clone(), bytes[index]));
+            page.add(&format!("{prefix}_{what}_bytes"), "Space on the file system", rows);
+        }
+    }
+}

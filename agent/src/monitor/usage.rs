@@ -1,0 +1,205 @@
+//! Reads the resource usage of this node and its containers, and derives CPU rates from two readings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use runtime::{ContainerStatus, Runtime};
+use serde::{Deserialize, Serialize};
+
+use crate::clock;
+
+/// A clock tick of /proc on Linux.
+const TICK_NS: u64 = 10_000_000;
+/// Columns of /proc/stat's first line: user, nice, system, irq, softirq.
+const BUSY: [usize; 5] = [1, 2, 3, 6, 7];
+/// A sample is reused for this long, and is the start of the next one's window for that long.
+const FRESH_MS: u64 = 5_000;
+const USABLE_MS: u64 = 60_000;
+/// The window of a sample that has no usable predecessor.
+const FIRST_WINDOW: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Used {
+    pub cpu_ns: u64,
+    /// The rate during the sample's window.
+    pub nanocores: u64,
+    /// Excludes what the kernel can reclaim.
+    pub memory_bytes: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeUsage {
+    pub time: Timestamp,
+    pub window_ms: u64,
+    pub used: Used,
+    pub memory_total: u64,
+    /// By UID. Only pods with a running container.
+    pub pods: BTreeMap<String, PodUsage>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PodUsage {
+    pub namespace: String,
+    pub name: String,
+    /// Bytes received and sent. `None` on the host's network.
+    pub network: Option<[u64; 2]>,
+    pub containers: BTreeMap<String, ContainerUsage>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerUsage {
+    pub image: String,
+    pub started: Timestamp,
+    pub used: Used,
+    pub counters: runtime::cgroup::Counters,
+}
+
+fn number(text: &str, name: &str, column: usize) -> Option<u64> {
+    text.lines()
+        .find(|line| line.trim_start().starts_with(name))?
+        .split_whitespace()
+        .nth(column)?
+        .parse()
+        .ok()
+}
+
+/// The machine's CPU time that is neither idle nor stolen, its memory in use, and its total memory.
+pub fn machine() -> (Used, u64) {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    parse_machine(&read("/proc/stat"), &read("/proc/meminfo"))
+}
+
+fn parse_machine(stat: &str, meminfo: &str) -> (Used, u64) {
+    let ticks: u64 = BUSY.iter().filter_map(|column| number(stat, "cpu ", *column)).sum();
+    let [total, available] =
+        ["MemTotal:", "MemAvailable:"].map(|name| number(meminfo, name, 1).unwrap_or(0) << 10);
+    (
+        Used {
+            cpu_ns: ticks.wrapping_mul(TICK_NS),
+            nanocores: 0,
+            memory_bytes: total.saturating_sub(available),
+        },
+        total,
+    )
+}
+
+fn network(pid: i32) -> Option<[u64; 2]> {
+    // A long count follows the colon without a space.
+    let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?.replace(':', ": ");
+    Some([number(&table, "eth0:", 1)?, number(&table, "eth0:", 9)?])
+}
+
+/// The current counters, without rates.
+pub async fn read(runtime: &Runtime) -> NodeUsage {
+    let mut pods = BTreeMap::new();
+    for pod in runtime.pods().await {
+        let (mut usage, spec) = (PodUsage::default(), pod.spec);
+        for container in pod.containers {
+            let ContainerStatus::Running(started) = container.status else { continue };
+            let counters = runtime.counters(&spec.uid, &container.name).await;
+            let used =
+                Used { cpu_ns: counters.cpu_ns, nanocores: 0, memory_bytes: counters.working_set_bytes };
+            let image = container.image_name.unwrap_or_else(|| container.image.to_string());
+            let found = ContainerUsage { image, started: started.started_at, used, counters };
+            usage.containers.insert(container.name.as_str().into(), found);
+            if usage.network.is_none() && !spec.host_network {
+                usage.network = network(started.pid);
+            }
+        }
+        if !usage.containers.is_empty() {
+            pods.insert(
+                spec.uid.as_str().into(),
+                PodUsage { namespace: spec.namespace, name: spec.name, ..usage },
+            );
+        }
+    }
+    let (used, memory_total) = machine();
+    NodeUsage { time: clock::wall(), window_ms: 0, used, memory_total, pods }
+}
+
+impl NodeUsage {
+    /// Adds the CPU rates since an earlier reading. A container that has started since then is averaged over its life.
+    fn since(mut self, earlier: &NodeUsage, window_ms: u64) -> NodeUsage {
+        let rate = |ns: u64, ms: u64| (u128::from(ns) * 1000 / u128::from(ms.max(1))) as u64;
+        self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier.used.cpu_ns), window_ms);
+        for (uid, pod) in &mut self.pods {
+            for (name, now) in &mut pod.containers {
+                let before = earlier.pods.get(uid).and_then(|pod| pod.containers.get(name));
+                now.used.nanocores = match before.filter(|before| before.started == now.started) {
+                    Some(before) => rate(now.used.cpu_ns.saturating_sub(before.used.cpu_ns), window_ms),
+                    None => {
+                        let life_ms =
+                            u64::try_from(self.time.as_millisecond() - now.started.as_millisecond());
+                        rate(now.used.cpu_ns, life_ms.unwrap_or(0).max(1000))
+                    }
+                };
+            }
+        }
+        NodeUsage { window_ms, ..self }
+    }
+}
+
+impl PodUsage {
+    pub fn total(&self) -> Used {
+        let sum =
+            |field: fn(&Used) -> u64| self.containers.values().map(|container| field(&container.used)).sum();
+        Used {
+            cpu_ns: sum(|used| used.cpu_ns),
+            nanocores: sum(|used| used.nanocores),
+            memory_bytes: sum(|used| used.memory_bytes),
+        }
+    }
+}
+
+/// The latest sample, and when it was taken.
+#[derive(Default)]
+pub struct Sampler(tokio::sync::Mutex<Option<(u64, Arc<NodeUsage>)>>);
+
+impl Sampler {
+    pub async fn sample(&self, runtime: &Runtime) -> Arc<NodeUsage> {
+        let mut last = self.0.lock().await;
+        let (then, earlier) = match last.clone() {
+            Some((at, sample)) if clock::millis() - at < FRESH_MS => return sample,
+            Some((at, sample)) if clock::millis() - at < USABLE_MS => (at, sample),
+            _ => {
+                let first = Arc::new(read(runtime).await);
+                let at = clock::millis();
+                tokio::time::sleep(FIRST_WINDOW).await;
+                (at, first)
+            }
+        };
+        let (reading, now) = (read(runtime).await, clock::millis());
+        last.insert((now, Arc::new(reading.since(&earlier, now - then)))).1.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_time_and_caches_do_not_count() {
+        let meminfo = "MemTotal:  100 kB\nMemFree:  5 kB\nMemAvailable:  98 kB\n";
+        let (used, total) = parse_machine("cpu  1 2 3 900 800 4 5 700 1 0\ncpu0 1 1 1\n", meminfo);
+        assert_eq!((used.cpu_ns, used.memory_bytes, total), (150_000_000, 2048, 102_400));
+    }
+
+    #[test]
+    fn a_restarted_container_is_averaged_over_its_new_life() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let reading = |time, started, cpu_seconds: u64| {
+            let used = Used { cpu_ns: cpu_seconds * 1_000_000_000, ..Used::default() };
+            let container = ContainerUsage { started: at(started), used, ..ContainerUsage::default() };
+            let pod = PodUsage { containers: [("c".into(), container)].into(), ..PodUsage::default() };
+            NodeUsage { time: at(time), pods: [("u".into(), pod)].into(), ..NodeUsage::default() }
+        };
+        let rate = |now: NodeUsage| now.since(&reading(100, 0, 50), 10_000).pods["u"].total().nanocores;
+        assert_eq!([rate(reading(110, 0, 55)), rate(reading(110, 106, 1))], [500_000_000, 250_000_000]);
+    }
+}

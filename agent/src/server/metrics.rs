@@ -1,0 +1,93 @@
+//! Serves the nodes' reports, and the metrics API (`metrics.k8s.io`) that `kubectl top` reads.
+
+use api::errors::ApiError;
+use api::typed::{Node, Pod};
+use api::{Object, duration};
+use hyper::body::Incoming;
+use hyper::{Method, Request};
+use serde_json::{Value, json};
+
+use super::http::{self, Reply};
+use super::path::{Query, Resource};
+use super::resources;
+use crate::monitor::usage::{NodeUsage, Used};
+use crate::monitor::{Monitor, Report};
+use crate::objects::list::{self, PageReader};
+use crate::objects::{Freshness, Objects};
+
+pub async fn report(monitor: &Monitor, node: &str, report: Report, request: Request<Incoming>) -> Reply {
+    if request.method() != Method::GET {
+        return http::refuse(request, ApiError::MethodNotAllowed).await;
+    }
+    Ok(http::text(200, report.media_type(), monitor.report_of(node, report).await?))
+}
+
+/// `nodes/NAME/proxy/PATH`, for the kubelet's paths that report on a node. The name may have a port.
+pub async fn node_proxy(monitor: &Monitor, resource: &Resource, request: Request<Incoming>) -> Reply {
+    let node = resource.name.as_deref().and_then(|name| name.split(':').next()).unwrap_or("");
+    let path = request.uri().path().trim_end_matches('/').splitn(7, '/').nth(6);
+    match path.and_then(Report::at) {
+        Some(wanted) => report(monitor, node, wanted, request).await,
+        None => http::refuse(request, ApiError::NoSuchPath).await,
+    }
+}
+
+/// Answers from the local state, so that usage is visible without a quorum.
+pub async fn answer(
+    monitor: &Monitor,
+    objects: &Objects,
+    asked: Resource,
+    request: Request<Incoming>,
+) -> Reply {
+    let query = Query::parse(request.uri().query());
+    if request.method() != Method::GET || query.is_true("watch") {
+        return http::refuse(request, ApiError::MethodNotAllowed).await;
+    }
+    let kind = asked.kind;
+    let source = Resource { kind: if kind.namespaced { Pod::KIND } else { Node::KIND }, ..asked };
+    let mut sources = Vec::new();
+    if let Some(name) = &source.name {
+        sources.push(objects.get(resources::target(&source, name), Freshness::Any).await?);
+    } else {
+        let selection = resources::selection(objects, &source, &query).await?;
+        let mut reader = PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?;
+        let mut take = |object| {
+            sources.push(object);
+            true
+        };
+        while reader.next(&mut take)? {
+            tokio::task::yield_now().await;
+        }
+    }
+    let node_of = |object: &Object| {
+        if kind.namespaced { Pod::of(object).spec().node_name().into() } else { object.name().into() }
+    };
+    let nodes = monitor.usage_of(sources.iter().map(node_of).collect::<Vec<String>>()).await;
+    let mut items = sources.iter().filter_map(|object| item(kind, object, nodes.get(&node_of(object))?));
+    let body = match source.name {
+        Some(name) => items.next().ok_or(ApiError::NotFound { resource: kind.resource(), name })?.0,
+        None => {
+            let items: Vec<Value> = items.map(list::item).collect();
+            json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": items})
+        }
+    };
+    Ok(http::json(200, &body))
+}
+
+fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
+    let usage = |used: Used| json!({"cpu": format!("{}n", used.nanocores), "memory": format!("{}Ki", used.memory_bytes >> 10)});
+    let time = duration::rfc3339(node.time);
+    let mut item = Object(json!({
+        "kind": kind.kind, "apiVersion": kind.api_version(), "timestamp": time, "window": format!("{}ms", node.window_ms),
+        "metadata": {"name": source.name(), "labels": source.labels(), "creationTimestamp": time},
+    }));
+    if kind.namespaced {
+        let containers = node.pods.get(source.uid())?.containers.iter();
+        item.0["containers"] =
+            containers.map(|(name, one)| json!({"name": name, "usage": usage(one.used)})).collect();
+        item.set(&["metadata", "namespace"], json!(source.namespace()));
+    } else {
+        item.0["usage"] = usage(node.used);
+    }
+    Some(item)
+}

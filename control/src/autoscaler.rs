@@ -1,0 +1,191 @@
+//! Decides the replicas of a HorizontalPodAutoscaler's workload, by the algorithm that Kubernetes documents.
+//!
+//! [`proposal`] turns usage into a number of replicas, and this module limits it by the bounds and the `behavior`.
+
+mod proposal;
+#[cfg(test)]
+mod tests;
+
+use api::typed::{ConditionStatus, HPAScalingRules, HorizontalPodAutoscaler, Workload};
+use api::{KINDS, Kind, Object, duration};
+use serde_json::{Value, json};
+
+use crate::Now;
+use crate::conditions::{self, Condition};
+pub use proposal::Measured;
+
+/// The longest stabilization window and policy period that an autoscaler may have.
+const MEMORY_MS: u64 = 3_600_000;
+const DEFAULT_TOLERANCE: f64 = 0.1;
+
+/// The kind of an autoscaler's target, if it can be scaled.
+pub fn target_kind(autoscaler: &Object) -> Option<&'static Kind> {
+    let target = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref();
+    let group = target.api_version().split('/').next().unwrap_or("");
+    let is_named = |kind: &Kind| kind.kind == target.kind() && (group.is_empty() || group == kind.group);
+    KINDS.iter().find(|kind| is_named(kind) && kind.subresources.contains(&"scale"))
+}
+
+/// What one autoscaler remembers. A new leader starts without it.
+#[derive(Default)]
+pub struct Autoscaler {
+    /// Times and numbers of replicas.
+    proposals: Vec<(u64, i64)>,
+    /// Times and differences in replicas.
+    scalings: Vec<(u64, i64)>,
+    has_scaled: bool,
+}
+
+pub struct Decision {
+    /// The new number of replicas, and the reason.
+    pub scale: Option<(i64, String)>,
+    /// The autoscaler with its new status, assuming that the scaling succeeds.
+    pub updated: Object,
+}
+
+impl Autoscaler {
+    pub fn record_scaling(&mut self, difference: i64, now: Now) {
+        self.scalings.push((now.millis, difference));
+        self.has_scaled = true;
+    }
+
+    pub fn decide(
+        &mut self,
+        autoscaler: &Object,
+        workload: Option<&Object>,
+        pods: &[Measured<'_>],
+        now: Now,
+    ) -> Decision {
+        let (mut updated, time) = (autoscaler.clone(), duration::rfc3339(now.wall));
+        let mut set = |name, is_true, reason, message: &str| {
+            let status = if is_true { ConditionStatus::True } else { ConditionStatus::False };
+            conditions::set(&mut updated, &Condition { name, status, reason, message }, &time);
+        };
+        let spec = HorizontalPodAutoscaler::of(autoscaler).spec();
+        let (min, max) = (spec.min_replicas().unwrap_or(1).max(1), spec.max_replicas());
+        let current = workload.map_or(0, |workload| Workload::of(workload).spec().replicas());
+        let (mut desired, mut reason, mut metrics) = (current, String::new(), Vec::new());
+        if workload.is_none() {
+            let why = "the target must be an existing Deployment, StatefulSet or ReplicaSet";
+            set("AbleToScale", false, "FailedGetScale", why);
+        } else if max < min {
+            // Earlier releases stored such autoscalers.
+            set(
+                "AbleToScale",
+                false,
+                "InvalidBounds",
+                "maxReplicas must be at least minReplicas, and at least 1",
+            );
+        } else if current == 0 {
+            set(
+                "ScalingActive",
+                false,
+                "ScalingDisabled",
+                "autoscaling is off while the target has zero replicas",
+            );
+        } else if !(min..=max).contains(&current) {
+            (desired, reason) =
+                (current.clamp(min, max), format!("the number of replicas must be from {min} to {max}"));
+        } else {
+            set("AbleToScale", true, "ReadyForNewScale", "the target can be scaled");
+            let tolerance = |rules: HPAScalingRules<'_>| {
+                rules
+                    .tolerance()
+                    .quantity()
+                    .map_or(DEFAULT_TOLERANCE, |amount| amount.millis() as f64 / 1000.0)
+            };
+            let tolerated =
+                1.0 - tolerance(spec.behavior().scale_down())..=1.0 + tolerance(spec.behavior().scale_up());
+            let proposed;
+            (metrics, proposed) = proposal::of_all(spec, current, pods, &tolerated, now.wall);
+            match proposed {
+                Err(why) => set("ScalingActive", false, "FailedGetResourceMetric", &why),
+                Ok((replicas, metric)) => {
+                    set("ScalingActive", true, "ValidMetricFound", &format!("the replicas follow {metric}"));
+                    let stable = self.stabilized(autoscaler, current, replicas, now);
+                    if stable != replicas {
+                        let reason =
+                            if replicas < stable { "ScaleDownStabilized" } else { "ScaleUpStabilized" };
+                        set("AbleToScale", true, reason, "recent usage asked for another size");
+                    }
+                    desired = self.rate_limited(autoscaler, current, stable.clamp(min, max), now);
+                    let (limit, message) = match desired {
+                        _ if desired == stable => ("DesiredWithinRange", "the size is within all limits"),
+                        _ if desired == max && stable > max => {
+                            ("TooManyReplicas", "usage asks for more than maxReplicas")
+                        }
+                        _ if desired == min && stable < min => {
+                            ("TooFewReplicas", "usage asks for fewer than minReplicas")
+                        }
+                        _ if stable > desired => ("ScaleUpLimit", "the scale-up policy limits the change"),
+                        _ => ("ScaleDownLimit", "the scale-down policy limits the change"),
+                    };
+                    set("ScalingLimited", desired != stable, limit, message);
+                    reason = format!("{metric} {} target", if desired > current { "above" } else { "below" });
+                }
+            }
+        }
+        let mut edit = HorizontalPodAutoscaler::edit(&mut updated);
+        edit.status().current_replicas().set(current);
+        edit.status().desired_replicas().set(desired);
+        edit.status().current_metrics().set_json(Value::from(metrics));
+        edit.status().current_metrics().omit_if_empty();
+        if desired != current {
+            edit.status().last_scale_time().set_json(json!(time));
+        }
+        Decision { scale: (desired != current).then_some((desired, reason)), updated }
+    }
+
+    /// Moves only as far as all proposals within the direction's window agree.
+    fn stabilized(&mut self, autoscaler: &Object, current: i64, proposed: i64, now: Now) -> i64 {
+        let behavior = HorizontalPodAutoscaler::of(autoscaler).spec().behavior();
+        // What an earlier leader proposed is unknown, so a full window must pass first.
+        if self.proposals.is_empty() {
+            self.proposals.push((now.millis, current));
+        }
+        self.proposals.retain(|(at, _)| now.millis - at < MEMORY_MS);
+        let recent = |rules: HPAScalingRules<'_>, default: i64| {
+            let window_ms = rules.stabilization_window_seconds().unwrap_or(default).max(0) as u64 * 1000;
+            self.proposals
+                .iter()
+                .filter(move |(at, _)| now.millis - at < window_ms)
+                .map(|(_, replicas)| *replicas)
+        };
+        let at_least = recent(behavior.scale_up(), 0).fold(proposed, i64::min);
+        let at_most = recent(behavior.scale_down(), 300).fold(proposed, i64::max);
+        self.proposals.push((now.millis, proposed));
+        current.clamp(at_least, at_most)
+    }
+
+    /// Moves only as far as the direction's policies allow.
+    fn rate_limited(&mut self, autoscaler: &Object, current: i64, wanted: i64, now: Now) -> i64 {
+        self.scalings.retain(|(at, _)| now.millis - at < MEMORY_MS);
+        let autoscaler = HorizontalPodAutoscaler::of(autoscaler);
+        let (behavior, sign) = (autoscaler.spec().behavior(), (wanted - current).signum());
+        let rules = if sign > 0 { behavior.scale_up() } else { behavior.scale_down() };
+        let mut policies: Vec<_> =
+            rules.policies().map(|one| (one.type_(), one.value(), one.period_seconds())).collect();
+        if policies.is_empty() {
+            policies =
+                [("Percent", 100, 15)].into_iter().chain((sign > 0).then_some(("Pods", 4, 15))).collect();
+        }
+        let inherited = autoscaler.status().last_scale_time().timestamp().filter(|_| !self.has_scaled);
+        let steps = policies.into_iter().map(|(unit, value, period)| {
+            // The size of an earlier leader's step is unknown, so it counts as the period's whole allowance.
+            if inherited.is_some_and(|at| (0..period).contains(&(now.wall.as_second() - at.as_second()))) {
+                return 0;
+            }
+            let within = self.scalings.iter().filter(|(at, _)| now.millis - at < period.max(0) as u64 * 1000);
+            let changed: i64 = within.map(|(_, difference)| difference).sum();
+            let start = (current - changed).max(0);
+            let allowed = if unit == "Pods" { value } else { (start * value + 99) / 100 };
+            (allowed - sign * changed).max(0)
+        });
+        let step = match rules.select_policy() {
+            Some("Disabled") => None,
+            Some("Min") => steps.min(),
+            _ => steps.max(),
+        };
+        current + sign * step.unwrap_or(0).min((wanted - current).abs())
+    }
+}

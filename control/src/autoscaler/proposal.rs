@@ -1,0 +1,186 @@
+//! Turns the pods' usage into a number of replicas. Pods without usable metrics only ever dampen a change.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use api::Object;
+use api::typed::{HorizontalPodAutoscalerSpec, MetricSpec, MetricTarget, Pod, PodPhase, RestartPolicy};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::conditions;
+
+/// How long after its start a pod's CPU usage counts only if it was ready throughout the sample.
+const WARM_UP_S: i64 = 300;
+
+/// A pod and its usage.
+pub struct Measured<'a> {
+    pub pod: &'a Object,
+    /// Millicores and bytes by container. Empty if unknown.
+    pub usage: BTreeMap<String, [i64; 2]>,
+    /// The start of the sample's window.
+    pub since: Timestamp,
+}
+
+struct Metric<'a> {
+    resource: &'a str,
+    container: Option<&'a str>,
+    target: MetricTarget<'a>,
+}
+
+/// Each metric's status, and the largest proposal with a description of its metric.
+pub fn of_all(
+    spec: HorizontalPodAutoscalerSpec<'_>,
+    current: i64,
+    pods: &[Measured<'_>],
+    tolerated: &RangeInclusive<f64>,
+    now: Timestamp,
+) -> (Vec<Value>, Result<(i64, String), String>) {
+    // Autoscalers from earlier releases were stored without the default.
+    let default = api::defaults::autoscaler_metric();
+    let metrics = spec.metrics().chain(spec.metrics().is_empty().then(|| MetricSpec::new(&default)));
+    let (mut statuses, mut largest, mut failure) = (Vec::new(), None, None);
+    for spec in metrics {
+        let proposed = Metric::of(spec).and_then(|metric| {
+            let (replicas, value) = metric.propose(current, pods, tolerated, now)?;
+            statuses.push(match metric.container {
+                None => json!({"type": "Resource", "resource": {"name": metric.resource, "current": value}}),
+                Some(container) => {
+                    let status = json!({"name": metric.resource, "container": container, "current": value});
+                    json!({"type": "ContainerResource", "containerResource": status})
+                }
+            });
+            Ok((replicas, format!("{} usage", metric.resource)))
+        });
+        match proposed {
+            Ok(proposal) => largest = largest.max(Some(proposal)),
+            Err(why) => {
+                // Clients match statuses to metrics by position.
+                statuses.push(json!({"type": ""}));
+                failure = failure.or(Some(why));
+            }
+        }
+    }
+    // A metric that failed might have asked for more.
+    let usable = largest.filter(|(replicas, _)| failure.is_none() || *replicas >= current);
+    (statuses, usable.ok_or_else(|| failure.unwrap_or_default()))
+}
+
+impl<'a> Metric<'a> {
+    fn of(spec: MetricSpec<'a>) -> Result<Metric<'a>, String> {
+        let (whole, part) = (spec.resource(), spec.container_resource());
+        let metric = match spec.type_() {
+            "Resource" => Metric { resource: whole.name(), container: None, target: whole.target() },
+            "ContainerResource" => {
+                Metric { resource: part.name(), container: Some(part.container()), target: part.target() }
+            }
+            other => return Err(format!("metrics of type {other} are not supported: use cpu or memory")),
+        };
+        match metric.resource {
+            "cpu" | "memory" => Ok(metric),
+            other => Err(format!("the resource {other} is not measured: use cpu or memory")),
+        }
+    }
+
+    fn is_cpu(&self) -> bool {
+        self.resource == "cpu"
+    }
+
+    fn amount(&self, quantity: api::quantity::Quantity) -> f64 {
+        (if self.is_cpu() { quantity.millis() } else { quantity.units() }) as f64
+    }
+
+    fn usage(&self, pod: &Measured<'_>) -> Option<f64> {
+        let own = pod.usage.iter().filter(|(name, _)| self.container.is_none_or(|wanted| wanted == *name));
+        own.map(|(_, usage)| usage[usize::from(!self.is_cpu())] as f64).reduce(|a, b| a + b)
+    }
+
+    /// What the pod's usage is relative to: its requests, or the target value.
+    fn base(&self, pod: &Object) -> Result<f64, String> {
+        if self.target.average_utilization().is_none() {
+            let value = self.target.average_value().quantity().map(|value| self.amount(value));
+            return value.ok_or_else(|| "the target needs averageUtilization or averageValue".into());
+        }
+        let spec = Pod::of(pod).spec();
+        let sidecars =
+            spec.init_containers().filter(|container| container.restart_policy() == RestartPolicy::Always);
+        let containers = spec
+            .containers()
+            .chain(sidecars)
+            .filter(|one| self.container.is_none_or(|name| name == one.name()));
+        let request = |container: api::typed::Container<'_>| {
+            let resources = container.resources();
+            let amount = resources
+                .requests()
+                .quantity(self.resource)
+                .or_else(|| resources.limits().quantity(self.resource));
+            let missing =
+                || format!("container {} has no {} request: add one", container.name(), self.resource);
+            amount.map(|amount| self.amount(amount)).ok_or_else(missing)
+        };
+        containers.map(request).sum()
+    }
+
+    /// Whether its usage says nothing about the load yet.
+    fn is_starting(&self, measured: &Measured<'_>, now: Timestamp) -> bool {
+        let status = Pod::of(measured.pod).status();
+        let is_young =
+            status.start_time().timestamp().is_none_or(|at| now.as_second() - at.as_second() < WARM_UP_S);
+        let ready =
+            conditions::get(measured.pod, "Ready").filter(|_| conditions::is_true(measured.pod, "Ready"));
+        let was_ready = ready
+            .and_then(|ready| ready.last_transition_time().timestamp())
+            .is_some_and(|at| at <= measured.since);
+        status.phase() == PodPhase::Pending
+            || (self.is_cpu() && is_young && !was_ready && !measured.usage.is_empty())
+    }
+
+    /// The number of replicas, and the metric's current value.
+    fn propose(
+        &self,
+        current: i64,
+        pods: &[Measured<'_>],
+        tolerated: &RangeInclusive<f64>,
+        now: Timestamp,
+    ) -> Result<(i64, Value), String> {
+        let is_active = |one: &&Measured<'_>| {
+            !one.pod.is_deleting()
+                && !matches!(Pod::of(one.pod).status().phase(), PodPhase::Failed | PodPhase::Succeeded)
+        };
+        // The number of pods and the sum of their bases, for each group.
+        let (mut known, mut missing, mut starting, mut used) = ((0.0, 0.0), (0.0, 0.0), (0.0, 0.0), 0.0);
+        for one in pods.iter().filter(is_active) {
+            let group = match self.usage(one) {
+                _ if self.is_starting(one, now) => &mut starting,
+                None => &mut missing,
+                Some(usage) => {
+                    used += usage;
+                    &mut known
+                }
+            };
+            *group = (group.0 + 1.0, group.1 + self.base(one.pod)?);
+        }
+        let target = self.target.average_utilization().map_or(1.0, |percent| percent as f64 / 100.0);
+        if known.0 == 0.0 {
+            return Err("no ready pod has reported its usage yet".into());
+        } else if known.1 * target <= 0.0 {
+            return Err(format!("the {} request and the target must be above zero", self.resource));
+        }
+        let mut value = json!({"averageValue": format!("{}{}", (used / known.0) as i64, if self.is_cpu() { "m" } else { "" })});
+        if self.target.average_utilization().is_some() {
+            value["averageUtilization"] = json!((100.0 * used / known.1) as i64);
+        }
+        let is_up = used > known.1 * target;
+        // Unknown pods count as idle when scaling up, and as fully used when scaling down.
+        let (count, ratio) = match is_up {
+            true => (known.0 + missing.0 + starting.0, used / ((known.1 + missing.1 + starting.1) * target)),
+            false => {
+                (known.0 + missing.0, (used + missing.1 * target.max(1.0)) / ((known.1 + missing.1) * target))
+            }
+        };
+        // Without the subtraction, a rounding error could add a replica.
+        let replicas = (ratio * count - 1e-9).ceil() as i64;
+        let is_clear = !tolerated.contains(&ratio) && (ratio > 1.0) == is_up && (replicas > current) == is_up;
+        Ok((if is_clear { replicas } else { current }, value))
+    }
+}

@@ -1,0 +1,105 @@
+//! Tests of the autoscaler's decisions.
+
+use jiff::Timestamp;
+
+use super::*;
+
+const START: i64 = 1_800_000_000;
+
+fn autoscaler(behavior: Value) -> Object {
+    let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 50}}});
+    Object(json!({"spec": {"minReplicas": 2, "maxReplicas": 40, "metrics": [cpu], "behavior": behavior}}))
+}
+
+fn at_once() -> Object {
+    autoscaler(json!({"scaleDown": {"stabilizationWindowSeconds": 0}}))
+}
+
+/// One pod for each usage in millicores, of a request of 100. -1 is a pod without metrics, and -2 one that is pending.
+fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i64]) -> i64 {
+    let pod = |usage: &i64| {
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": "100m"}}});
+        let status = json!({"phase": if *usage == -2 { "Pending" } else { "Running" }, "startTime": "2020-01-01T00:00:00Z"});
+        Object(json!({"spec": {"containers": [container]}, "status": status}))
+    };
+    let pods: Vec<Object> = usage.iter().map(pod).collect();
+    let now = Now { millis: second as u64 * 1000, wall: Timestamp::from_second(START + second).unwrap() };
+    let measure = |(pod, usage): (_, &i64)| {
+        let usage = (*usage >= 0).then(|| ("c".to_string(), [*usage, 1 << 20]));
+        Measured { pod, usage: usage.into_iter().collect(), since: now.wall }
+    };
+    let (measured, current): (Vec<_>, _) =
+        (pods.iter().zip(usage).map(measure).collect(), usage.len() as i64);
+    let decision =
+        state.decide(autoscaler, Some(&Object(json!({"spec": {"replicas": current}}))), &measured, now);
+    *autoscaler = decision.updated;
+    decision.scale.iter().for_each(|(replicas, _)| state.record_scaling(replicas - current, now));
+    decision.scale.map_or(current, |(replicas, _)| replicas)
+}
+
+#[test]
+fn replicas_follow_usage_and_unknown_pods_dampen_the_change() {
+    for (usage, expected) in [
+        (&[100, 100][..], 4),
+        (&[54, 54, 54], 3),
+        (&[20, 20, 20, 20, 20], 2),
+        (&[0, 0, 0], 2),
+        (&[500, 500], 6),
+        (&[100, 100, -2, -2], 4),
+        (&[150, 150, -1], 6),
+        (&[60, 60, -1, -1], 4),
+        (&[10, 10, 10, 10, -1], 3),
+        (&[10, -1, -1, -1], 4),
+        (&[-1, -1, -1], 3),
+        (&[-1], 2),
+        (&[], 0),
+    ] {
+        assert_eq!(step(&mut Autoscaler::default(), &mut at_once(), 0, usage), expected, "{usage:?}");
+    }
+}
+
+#[test]
+fn scaling_down_waits_for_the_window_also_on_a_new_leader() {
+    let (mut state, mut object) = (Autoscaler::default(), autoscaler(Value::Null));
+    assert_eq!([0, 299, 300].map(|second| step(&mut state, &mut object, second, &[25; 8])), [8, 8, 4]);
+    assert_eq!(step(&mut Autoscaler::default(), &mut object, 900, &[0; 4]), 4);
+    assert_eq!(conditions::get(&object, "AbleToScale").unwrap().reason(), "ScaleDownStabilized");
+}
+
+#[test]
+fn policies_limit_the_change_in_each_period() {
+    let policies = json!([{"type": "Pods", "value": 1, "periodSeconds": 60}, {"type": "Percent", "value": 25, "periodSeconds": 60}]);
+    let with = |select: &str| {
+        let rules = json!({"policies": policies, "selectPolicy": select, "stabilizationWindowSeconds": 0});
+        autoscaler(json!({"scaleUp": rules, "scaleDown": rules}))
+    };
+    for (select, up, down) in [("Max", 13, 7), ("Min", 11, 9), ("Disabled", 10, 10)] {
+        let sizes =
+            [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with(select), 0, &[usage; 10]));
+        assert_eq!(sizes, [up, down], "{select}");
+    }
+    let (mut state, mut object) = (Autoscaler::default(), with("Min"));
+    assert_eq!(step(&mut state, &mut object, 0, &[500; 10]), 11);
+    assert_eq!(step(&mut Autoscaler::default(), &mut object.clone(), 30, &[500; 11]), 11, "a new leader");
+    assert_eq!([59, 60].map(|second| step(&mut state, &mut object, second, &[500; 11])), [11, 12]);
+}
+
+#[test]
+fn a_metric_that_fails_prevents_only_scaling_down() {
+    let mut object = at_once();
+    object.0["spec"]["metrics"].as_array_mut().unwrap().push(json!({"type": "External"}));
+    assert_eq!([100, 0].map(|usage| step(&mut Autoscaler::default(), &mut object, 0, &[usage; 4])), [8, 4]);
+    assert!(conditions::get(&object, "ScalingActive").unwrap().message().contains("External"));
+}
+
+#[test]
+fn memory_is_compared_with_an_average_value() {
+    let mut object = at_once();
+    object.0["spec"]["metrics"][0]["resource"] =
+        json!({"name": "memory", "target": {"averageValue": "512Ki"}});
+    assert_eq!(step(&mut Autoscaler::default(), &mut object, 0, &[0; 3]), 6);
+    assert_eq!(
+        object.0["status"]["currentMetrics"][0]["resource"]["current"],
+        json!({"averageValue": "1048576"})
+    );
+}

@@ -1,0 +1,33 @@
+//! Counts the requests of each Ingress, for the agent's metrics.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// Deleted Ingresses stay counted, so further ones share the empty name with requests that match none.
+const MAX_NAMES: usize = 2000;
+
+static TOTALS: Mutex<BTreeMap<String, Totals>> = Mutex::new(BTreeMap::new());
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Totals {
+    /// By the first digit of the status.
+    pub by_class: [u64; 6],
+    pub time: Duration,
+}
+
+/// The totals since the process started, by `NAMESPACE/NAME`.
+pub fn totals() -> BTreeMap<String, Totals> {
+    TOTALS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+pub(crate) fn count(ingress: &str, status: u16, time: Duration) {
+    let mut all = TOTALS.lock().unwrap_or_else(PoisonError::into_inner);
+    let new_name = if all.len() < MAX_NAMES { ingress } else { "" };
+    let totals = match all.get_mut(ingress) {
+        Some(totals) => totals,
+        None => all.entry(new_name.into()).or_default(),
+    };
+    totals.by_class[usize::from(status / 100).min(5)] += 1;
+    totals.time += time;
+}

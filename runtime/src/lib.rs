@@ -21,7 +21,7 @@ mod paths;
 mod sys;
 
 pub use bundle::BundleError;
-pub use cgroup::{CgroupError, Process, Usage};
+pub use cgroup::{CgroupError, Counters, Process, Usage};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{
     Attached, Config, Events, ExecEnd, ExecError, ExecSession, Input, OciRuntime, OpenError, PrepareError,

@@ -184,14 +184,14 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
 
 /// The data directory and this node's volumes. A volume reports the file system that it is on.
 async fn disks(page: &mut Page, cluster: &Cluster, view: &View) {
-    let volumes =
-        view.prefix(keys::prefix(PersistentVolume::KIND, None).as_bytes(), None).filter_map(|entry| {
-            let volume =
-                decode_object(entry).ok().filter(|volume| volume_node(volume) == Some(cluster.name()))?;
-            let claim = PersistentVolume::of(&volume).spec().claim_ref();
-            let claim = labels([("namespace", claim.namespace()), ("persistentvolumeclaim", claim.name())]);
-            Some((claim, PathBuf::from(provisioned_path(&volume)?)))
-        });
+    let prefix = keys::prefix(PersistentVolume::KIND, None);
+    let volumes = view.prefix(prefix.as_bytes(), None).filter_map(|entry| {
+        let volume =
+            decode_object(entry).ok().filter(|volume| volume_node(volume) == Some(cluster.name()))?;
+        let claim = PersistentVolume::of(&volume).spec().claim_ref();
+        let claim = labels([("namespace", claim.namespace()), ("persistentvolumeclaim", claim.name())]);
+        Some((claim, PathBuf::from(provisioned_path(&volume)?)))
+    });
     let volumes: Vec<(Labels, PathBuf)> = volumes.collect();
     let data = vec![(Vec::new(), cluster.config.data.clone())];
     for (prefix, places) in [("skein_disk", data), ("kubelet_volume_stats", volumes)] {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use runtime::{ContainerStatus, Runtime};
+use runtime::Runtime;
+use runtime::state::ContainerStatus;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -57,7 +58,7 @@ pub struct ContainerUsage {
     pub image: String,
     pub started: Timestamp,
     pub used: Used,
-    pub counters: runtime::cgroup::Counters,
+    pub counters: runtime::Counters,
 }
 
 fn number(text: &str, name: &str, column: usize) -> Option<u64> {
@@ -106,7 +107,13 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
             let used =
                 Used { cpu_ns: counters.cpu_ns, nanocores: 0, memory_bytes: counters.working_set_bytes };
             let image = container.image_name.unwrap_or_else(|| container.image.to_string());
-            let found = ContainerUsage { image, started: started.started_at, used, counters };
+            let found = ContainerUsage {
+                image,
+                started: Timestamp::from_millisecond(started.started_at.nanos() / 1_000_000)
+                    .unwrap_or_default(),
+                used,
+                counters,
+            };
             usage.containers.insert(container.name.as_str().into(), found);
             if usage.network.is_none() && !spec.host_network {
                 usage.network = network(started.pid);

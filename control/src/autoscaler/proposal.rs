@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use api::Object;
-use api::typed::{HorizontalPodAutoscalerSpec, MetricSpec, MetricTarget, Pod, PodPhase, RestartPolicy};
+use api::typed::{
+    HorizontalPodAutoscalerSpec, MetricSpec, MetricTarget, MetricValueStatus, Pod, PodPhase, RestartPolicy,
+};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -166,10 +168,15 @@ impl<'a> Metric<'a> {
         } else if known.1 * target <= 0.0 {
             return Err(format!("the {} request and the target must be above zero", self.resource));
         }
-        let mut value = json!({"averageValue": format!("{}{}", (used / known.0) as i64, if self.is_cpu() { "m" } else { "" })});
-        if self.target.average_utilization().is_some() {
-            value["averageUtilization"] = json!((100.0 * used / known.1) as i64);
-        }
+        let mut value = Value::Null;
+        let mut edit = MetricValueStatus::edit_json(&mut value);
+        edit.average_value().set_json(format!(
+            "{}{}",
+            (used / known.0) as i64,
+            if self.is_cpu() { "m" } else { "" }
+        ));
+        edit.average_utilization()
+            .set_if_present(self.target.average_utilization().map(|_| (100.0 * used / known.1) as i64));
         let is_up = used > known.1 * target;
         // Unknown pods count as idle when scaling up, and as fully used when scaling down.
         let (count, ratio) = match is_up {

@@ -79,7 +79,7 @@ fn an_upward_import_is_found_in_every_form() {
     }
     assert_eq!(violations("keyring.rs", "use crate::members::join;").len(), 1, "within one layer");
     assert_eq!(violations("mesh.rs", "use crate::Config;").len(), 1, "through a re-export");
-    assert_eq!(violations("metrics.rs", "").len(), 1, "a module without a layer");
+    assert_eq!(violations("unlisted.rs", "").len(), 1, "a module without a layer");
 }
 
 #[test]

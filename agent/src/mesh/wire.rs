@@ -115,6 +115,8 @@ pub enum Request {
     SignToken(Vec<u8>),
     /// To the leader: sign a client certificate, which the sender will record. From cluster version 5 on.
     SignCredential { user: String, lifetime_s: u64 },
+    /// Send the report at this path (`crate::monitor::Report`). Answered by `Usage`. From cluster version 5 on.
+    Report(String),
 }
 
 /// The kind of session that a client opens in a container.
@@ -233,7 +235,7 @@ pub enum Response {
     },
     /// JSON for clients.
     PullProgress(Vec<u8>),
-    /// A `runtime::cgroup::Usage`, or a machine's CPU time and memory, in JSON.
+    /// A `runtime::cgroup::Usage`, or a machine's CPU time and memory, in JSON; or a report.
     Usage(Vec<u8>),
     /// Human-readable, one line each.
     Differences(Vec<String>),

@@ -4,13 +4,13 @@ use super::circles;
 
 /// The agent's top-level modules, from the bottom up. Each may use all that come before it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("base", &["timing", "clock", "config", "restart", "testing"]),
+    ("base", &["timing", "clock", "config", "metrics", "restart", "testing"]),
     ("transport and identity", &["identity", "mesh"]),
     ("store", &["store", "cluster", "events"]),
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
     ("access", &["access"]),
     ("objects", &["objects", "controllers"]),
-    ("node", &["node", "doctor"]),
+    ("node", &["node", "doctor", "monitor"]),
     ("server", &["server"]),
     ("start", &["start", "fuzzing"]),
 ];
@@ -79,7 +79,7 @@ fn an_upward_import_is_found_in_every_form() {
     }
     assert_eq!(violations("keyring.rs", "use crate::members::join;").len(), 1, "within one layer");
     assert_eq!(violations("mesh.rs", "use crate::Config;").len(), 1, "through a re-export");
-    assert_eq!(violations("metrics.rs", "").len(), 1, "a module without a layer");
+    assert_eq!(violations("unlisted.rs", "").len(), 1, "a module without a layer");
 }
 
 #[test]

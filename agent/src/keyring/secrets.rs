@@ -98,7 +98,6 @@ impl Secrets {
     pub fn import_data_keys(&mut self, old: &Secrets, data_key: [u8; 32]) {
         self.data_keys = old.data_keys.clone();
         self.generation = old.generation;
-        self.service_account_key.clone_from(&old.service_account_key);
         let all = self.data_keys.keys().copied().collect();
         self.rotate(data_key, &all);
     }

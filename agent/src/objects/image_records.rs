@@ -27,16 +27,23 @@ pub fn is_open_to(image: &Object, namespace: &str) -> bool {
 /// The record that is stored under this name.
 pub fn by_name(view: &View, reference: &str) -> Option<Object> {
     let keys = object_names(reference).map(|name| keys::object(Image::KIND, "", &name));
-    decode_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?).ok()
+    let record = decode_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?).ok()?;
+    // The hash in a name is short enough for someone to craft a reference with the same name.
+    let (own, wanted) = (forms(Image::of(&record).spec().reference()), forms(reference));
+    own.iter().any(|form| wanted.contains(form)).then_some(record)
 }
 
 /// The possible names of a reference's Image object, best first. Each is readable and ends in a hash of the
 /// reference. The second is for records created before references were validated.
 pub fn object_names(reference: &str) -> [String; 2] {
+    forms(reference).map(|form| object_name(&form))
+}
+
+fn forms(reference: &str) -> [String; 2] {
     let lenient = lenient_form(reference);
     let full =
         Reference::parse(reference).map_or_else(|_| lenient.clone(), |reference| reference.to_string());
-    [object_name(&full), object_name(&lenient)]
+    [full, lenient]
 }
 
 fn lenient_form(reference: &str) -> String {

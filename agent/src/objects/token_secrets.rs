@@ -60,6 +60,8 @@ fn decide(secret: &Object, account: Option<&Object>, key: &PublicKey) -> Action 
     match token(secret).map(|token| Claims::verified(&token, key)) {
         _ if secret.is_deleting() => Action::Keep,
         None if uid.is_some() => Action::Issue,
+        // It names this cluster's account by UID, so the token is from before a restore.
+        Some(None) if uid.is_some() && uid == expected => Action::Issue,
         Some(Some(Claims::Secret(own)))
             if (own.namespace.as_str(), own.secret.as_str()) == (secret.namespace(), secret.name()) =>
         {
@@ -177,6 +179,8 @@ mod tests {
             (signed(&key, "s"), "2", Some("2"), Action::Delete),
             (signed(&key, "other"), "1", None, Action::Keep),
             (signed(&foreign, "s"), "1", None, Action::Keep),
+            (signed(&foreign, "s"), "", Some("1"), Action::Keep),
+            (signed(&foreign, "s"), "1", Some("1"), Action::Issue),
         ] {
             let metadata = json!({"namespace": "n", "name": "s", "annotations": {UID_ANNOTATION: annotated}});
             let data = json!({"token": STANDARD.encode(token)});

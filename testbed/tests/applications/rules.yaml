@@ -26,8 +26,6 @@ roleRef: {kind: Role, name: rules, apiGroup: rbac.authorization.k8s.io}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: "system:rules"}
-aggregationRule:
-  clusterRoleSelectors: [{matchLabels: {a: b}}]
 rules:
 - nonResourceURLs: [/healthz]
   verbs: [get]

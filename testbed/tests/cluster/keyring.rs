@@ -393,7 +393,8 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
     assert_ne!(secrets.ca_key, before.ca_key, "the CA is the new cluster's own");
     assert_eq!(secrets.data_key(1), before.data_key(1));
     assert_eq!(secrets.generation(), 2);
-    assert_eq!(status_with(&world, 1, &token), 200, "tokens outlast a restore and a new data key");
+    assert_eq!(status_with(&world, 1, &token), 401, "a restore replaces a signing key that may have leaked");
+    assert_eq!(status_with(&world, 1, &request_token(&world, 1)), 200);
 }
 
 #[test]

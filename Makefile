@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint fmt bench bench-store release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz leaks vm clients parity
+.PHONY: help demo test lint fmt bench bench-store release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz leaks vm clients parity console-test
 
 # Handed to demo, chaos, bench and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -49,7 +49,7 @@ test: ## Run all tests (needs root; ARGS are passed to nextest)
 	@scripts/setup.sh test
 	@scripts/test.sh $(ARGS)
 
-lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc, Python and shell scripts
+lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc, TypeScript, Python and shell scripts
 	@scripts/setup.sh lint
 	@scripts/lint.sh
 
@@ -119,6 +119,11 @@ parity: ## Compare the API's responses with kube-apiserver's (needs root and mic
 	@scripts/setup.sh parity
 	@scripts/build.sh --workspace --bins
 	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/debug/testbed lend setpriv --pdeathsig KILL .cache/python/bin/python -B testbed/parity $(ARGS)
+
+console-test: ## Test the web console in Chromium against a cluster (needs root; ARGS are passed to Playwright)
+	@scripts/setup.sh console
+	@scripts/build.sh --workspace --bins
+	@$(ENV); exec scripts/console-test.sh $(ARGS)
 
 release: ## Build a static, stripped binary: target/dist/skein (ARCH=arm64 cross-compiles into target/dist/arm64)
 	@scripts/setup.sh $(ARCH)

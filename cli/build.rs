@@ -1,5 +1,8 @@
-//! Embeds the commit, and links the binary at a fixed address: otherwise every pod's shim would have its own copy of each relocated page
-//! (docs/decisions/0011).
+//! Embeds the web console and the commit, and links the binary at a fixed address: otherwise every pod's shim would have its own copy of
+//! each relocated page (docs/decisions/0011).
+
+#[path = "build/console.rs"]
+mod console;
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +10,7 @@ use std::process::Command;
 /// `git archive` replaces this with the commit (see `.gitattributes`).
 const ARCHIVED: &str = "$Format:%H$";
 
-fn main() {
+fn main() -> std::io::Result<()> {
     println!("cargo::rustc-link-arg-bins=-no-pie");
     println!("cargo::rerun-if-changed=build.rs");
     let found = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
@@ -15,6 +18,7 @@ fn main() {
     if let Some(commit) = found.into_iter().find_map(|find| find().filter(is_hash)) {
         println!("cargo::rustc-env=SKEIN_BUILD_COMMIT={commit:.7}");
     }
+    console::build()
 }
 
 fn from_git() -> Option<String> {

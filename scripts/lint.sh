@@ -31,6 +31,9 @@ mapfile -t shell < <(files '*.sh' "${older_shell[@]}")
 # SC2317 takes functions that are called indirectly for unreachable code.
 shellcheck --exclude SC2317 "${shell[@]}"
 
+step "console"
+(cd console && npm run --silent lint)
+
 step "licences, bans, sources"
 cargo deny --locked check --hide-inclusion-graph licenses bans sources
 

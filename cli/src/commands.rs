@@ -8,6 +8,7 @@ mod build;
 mod change;
 mod cluster;
 pub mod completion;
+mod console;
 mod containers;
 mod cp;
 mod create;
@@ -98,6 +99,8 @@ enum Command {
     Cluster(cluster::Cluster),
     /// Show a summary of the cluster's nodes, pods and images.
     Info,
+    /// Open the web console, served on this machine with your own rights.
+    Console(console::Console),
     /// Manage nodes.
     #[command(subcommand)]
     Node(cluster::Node),
@@ -278,6 +281,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Diff(diff) => return Ok(diff.run(&client).await),
         Command::Explain(explain) => explain.run()?,
         Command::Info => info::run(&client).await?,
+        Command::Console(console) => console.run(&client).await?,
         Command::Taint(taint) => taint.run(&client).await?,
         Command::Auth(auth) => return auth.run(&client).await,
         Command::Create(create) => create.run(&client).await?,

@@ -3,6 +3,7 @@
 
 mod application;
 mod cluster;
+mod console;
 mod failure;
 mod manifests;
 mod timeline;
@@ -16,6 +17,7 @@ use crate::cluster::{ClusterConfig, DriverKind};
 use crate::images::{self, Images};
 use crate::scenario::session::{INTERRUPTED, RunError as DemoError, Session, on_interrupt};
 use cluster::Cluster;
+use console::Console;
 use transcript::Transcript;
 
 const HOSTS: usize = 3;
@@ -67,6 +69,12 @@ fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result
     }
     told?;
     transcript.done(&format!("all steps passed in {:.1} s", begun.elapsed().as_secs_f64()));
+    let console = Console::start(&cluster.cluster);
+    transcript.title("The web console");
+    match &console {
+        Ok(console) => transcript.line(&console.link),
+        Err(error) => transcript.note(&error.to_string()),
+    }
     if !config.once {
         leave_running(&cluster, config);
     }

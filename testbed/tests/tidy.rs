@@ -105,7 +105,9 @@ fn files() -> Vec<File> {
 
 /// In a worktree `.git` is a file.
 fn is_made(path: &Path) -> bool {
-    [".git", "target", ".cache", ".vagrant"].iter().any(|made| path.ends_with(made))
+    [".git", "target", ".cache", ".vagrant", "node_modules", "console/dist"]
+        .iter()
+        .any(|made| path.ends_with(made))
 }
 
 fn rust_files() -> Vec<File> {

@@ -28,13 +28,14 @@ const GROUPS: &[(&str, &str)] = &[
         "build images pull push tag rmi load save history commit login logout image builder registry repository user",
     ),
     ("Network commands", "network expose port-forward address-pool"),
-    ("Other commands", "system completion man version"),
+    ("Other commands", "console system completion man version"),
 ];
 
 /// Commands, each with the arguments of its examples.
 const EXAMPLES: &[(&str, &[&str])] = &[
     ("init", &["--name host1"]),
     ("join", &["192.0.2.11 --token TOKEN"]),
+    ("console", &["", "--port 8001 --namespace shop"]),
     ("doctor", &["", "192.0.2.11"]),
     ("upgrade", &["skein_*.deb"]),
     ("kubeconfig", &["--merge"]),

@@ -1,0 +1,120 @@
+//! The API routes that the console forwards: only those that its pages use.
+//!
+//! A proxied pod's content must never be served from the console's origin, and a session must not be able to
+//! fetch credentials that outlive it.
+
+/// How a request is forwarded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Transport {
+    Request,
+    /// A WebSocket that carries the body of a GET: a watch or a log.
+    Stream,
+    /// A WebSocket that carries a command's input and output.
+    Terminal,
+}
+
+/// Collections that are listed and watched, in one namespace or in all.
+const COLLECTIONS: &[(&str, &str)] = &[
+    ("/api/v1", "events|namespaces|nodes|persistentvolumeclaims|persistentvolumes|pods|services"),
+    ("/apis/apps/v1", "controllerrevisions|daemonsets|deployments|replicasets|statefulsets"),
+    ("/apis/batch/v1", "cronjobs|jobs"),
+    ("/apis/discovery.k8s.io/v1", "endpointslices"),
+    ("/apis/networking.k8s.io/v1", "ingresses"),
+    ("/apis/skein.dev/v1", "addresspools|images|networks"),
+];
+
+/// Methods and paths. `*` is a name, and `|` separates alternatives. `WEBSOCKET` stands for an upgraded GET.
+const ROUTES: &[(&str, &str, Transport)] = &[
+    ("GET", "/version", Transport::Request),
+    ("GET", "/skein/v1/cluster", Transport::Request),
+    ("GET", "/skein/v1/nodes/*/usage", Transport::Request),
+    ("GET", "/skein/v1/containers/*/*/usage", Transport::Request),
+    ("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", Transport::Request),
+    ("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", Transport::Request),
+    ("PATCH|PUT", "/apis/apps/v1/namespaces/*/daemonsets|deployments|statefulsets/*", Transport::Request),
+    ("PATCH", "/apis/apps/v1/namespaces/*/deployments|statefulsets/*/scale", Transport::Request),
+    ("PUT", "/apis/batch/v1/namespaces/*/cronjobs|jobs/*", Transport::Request),
+    ("DELETE", "/api/v1/namespaces/*/pods/*", Transport::Request),
+    ("WEBSOCKET", "/api/v1/namespaces/*/pods/*/log", Transport::Stream),
+    ("WEBSOCKET", "/skein/v1/exec/*/*", Transport::Terminal),
+];
+
+/// How to forward a request, if at all. `path` is as the browser sent it, and must be forwarded unchanged.
+pub fn find(method: &str, path: &str) -> Option<Transport> {
+    let is_collection = COLLECTIONS.iter().any(|(prefix, plurals)| {
+        matches(&format!("{prefix}/{plurals}"), path)
+            || matches(&format!("{prefix}/namespaces/*/{plurals}"), path)
+    });
+    match method {
+        "GET" if is_collection => Some(Transport::Request),
+        "WEBSOCKET" if is_collection => Some(Transport::Stream),
+        _ => {
+            let mut routes = ROUTES.iter();
+            routes
+                .find(|(methods, pattern, _)| is_among(methods, method) && matches(pattern, path))
+                .map(|route| route.2)
+        }
+    }
+}
+
+fn matches(pattern: &str, path: &str) -> bool {
+    let (pattern, path) = (pattern.split('/'), path.split('/'));
+    pattern.clone().count() == path.clone().count()
+        && pattern
+            .zip(path)
+            .all(|(wanted, part)| if wanted == "*" { is_name(part) } else { is_among(wanted, part) })
+}
+
+fn is_among(alternatives: &str, word: &str) -> bool {
+    alternatives.split('|').any(|alternative| alternative == word)
+}
+
+/// Admits no escapes and no dot segments, so the agent cannot read a path differently.
+fn is_name(part: &str) -> bool {
+    part.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_routes_of_the_pages_are_forwarded() {
+        assert_eq!(find("GET", "/api/v1/pods"), Some(Transport::Request));
+        assert_eq!(find("WEBSOCKET", "/apis/apps/v1/namespaces/a/deployments"), Some(Transport::Stream));
+        assert_eq!(find("WEBSOCKET", "/api/v1/namespaces/a/pods/proxy/log"), Some(Transport::Stream));
+        assert_eq!(find("WEBSOCKET", "/skein/v1/exec/a/web-0.b"), Some(Transport::Terminal));
+        assert_eq!(find("POST", "/api/v1/namespaces/a/pods"), None);
+    }
+
+    #[test]
+    fn proxies_and_credentials_are_never_forwarded() {
+        for path in [
+            "/api/v1/namespaces/a/pods/b/proxy",
+            "/api/v1/namespaces/a/pods/b/proxy/log",
+            "/api/v1/namespaces/a/pods/b/%70roxy",
+            "/api/v1/namespaces/a/pods/b%2Fproxy",
+            "/api/v1/namespaces/a/pods/b%2fproxy/log",
+            "/api/v1/namespaces/a/services/b/proxy/pods",
+            "/api/v1/namespaces/../pods",
+            "/api/v1/namespaces//pods",
+            "/api/v1/nodes/a/proxy/pods",
+            "/api/v1/secrets",
+            "/api/v1/namespaces/a/serviceaccounts/b/token",
+            "/apis/skein.dev/v1/users",
+            "/skein/v1/nodes/a%2Fb/usage",
+            "/skein/v1/port-forward/a/b",
+            "/skein/v1/kubeconfig",
+            "/skein/v1/tokens",
+            "/skein/v1/recovery-key",
+            "/skein/v1/recover",
+            "/skein/v1/backup",
+            "/skein/v1/cluster/",
+        ] {
+            for method in ["GET", "POST", "PUT", "PATCH", "DELETE", "WEBSOCKET"] {
+                assert_eq!(find(method, path), None, "{method} {path}");
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+// The resources that the console reads. The server forwards only these (cli/src/commands/console/routes.rs).
+
+import type * as api from "./types";
+
+export interface Resource<T extends api.ApiObject = api.ApiObject> {
+  apiVersion: string;
+  kind: string;
+  plural: string;
+  namespaced: boolean;
+  /** Never set: it carries the type. */
+  sample?: T;
+}
+
+function resource<T extends api.ApiObject>(apiVersion: string, kind: string, namespaced = true): Resource<T> {
+  return { apiVersion, kind, namespaced, plural: kind.toLowerCase() + (kind.endsWith("s") ? "es" : "s") };
+}
+
+export const NAMESPACES = resource("v1", "Namespace", false);
+export const NODES = resource<api.Node>("v1", "Node", false);
+export const PODS = resource<api.Pod>("v1", "Pod");
+export const EVENTS = resource<api.Event>("v1", "Event");
+export const SERVICES = resource<api.Service>("v1", "Service");
+export const CLAIMS = resource<api.Claim>("v1", "PersistentVolumeClaim");
+export const VOLUMES = resource<api.Volume>("v1", "PersistentVolume", false);
+export const DEPLOYMENTS = resource<api.Workload>("apps/v1", "Deployment");
+export const STATEFUL_SETS = resource<api.Workload>("apps/v1", "StatefulSet");
+export const DAEMON_SETS = resource<api.Workload>("apps/v1", "DaemonSet");
+export const REPLICA_SETS = resource<api.Workload>("apps/v1", "ReplicaSet");
+export const CONTROLLER_REVISIONS = resource<api.ControllerRevision>("apps/v1", "ControllerRevision");
+export const JOBS = resource<api.Workload>("batch/v1", "Job");
+export const CRON_JOBS = resource<api.Workload>("batch/v1", "CronJob");
+export const ENDPOINT_SLICES = resource<api.EndpointSlice>("discovery.k8s.io/v1", "EndpointSlice");
+export const INGRESSES = resource<api.Ingress>("networking.k8s.io/v1", "Ingress");
+export const NETWORKS = resource<api.Network>("skein.dev/v1", "Network", false);
+export const ADDRESS_POOLS = resource<api.AddressPool>("skein.dev/v1", "AddressPool", false);
+export const IMAGES = resource<api.Image>("skein.dev/v1", "Image", false);
+
+export const WORKLOADS = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, JOBS, CRON_JOBS];
+
+export function groupOf({ apiVersion }: Resource) {
+  return apiVersion.split("/").at(-2) ?? "";
+}
+
+export function collectionPath(resource: Resource, namespace = "") {
+  const scope = resource.namespaced && namespace ? `/namespaces/${encodeURIComponent(namespace)}` : "";
+  return `/${groupOf(resource) ? "apis" : "api"}/${resource.apiVersion}${scope}/${resource.plural}`;
+}
+
+export function objectPath(resource: Resource, { metadata }: api.ApiObject) {
+  return `${collectionPath(resource, metadata.namespace)}/${encodeURIComponent(metadata.name)}`;
+}
+
+export function labelSelector({ matchLabels = {}, matchExpressions = [] }: api.Selector) {
+  const expressions = matchExpressions.map(({ key, operator, values = [] }) => {
+    if (operator === "Exists") return key;
+    return operator === "DoesNotExist" ? `!${key}` : `${key} ${operator.toLowerCase()} (${values.join(",")})`;
+  });
+  return [...Object.entries(matchLabels).map((pair) => pair.join("=")), ...expressions].join(",");
+}

@@ -1,0 +1,218 @@
+// The fields of API objects that the console reads.
+
+export type Labels = Record<string, string>;
+
+export interface ApiObject {
+  kind: string;
+  metadata: {
+    name: string;
+    namespace?: string;
+    uid: string;
+    resourceVersion: string;
+    generation?: number;
+    creationTimestamp: string;
+    deletionTimestamp?: string;
+    labels?: Labels;
+    annotations?: Labels;
+    ownerReferences?: { kind: string; name: string; uid: string; controller?: boolean }[];
+    managedFields?: unknown;
+  };
+}
+
+export interface Condition {
+  type: string;
+  status: string;
+  reason?: string;
+  message?: string;
+  lastTransitionTime?: string;
+}
+
+export interface Container {
+  name: string;
+  image: string;
+  restartPolicy?: string;
+  ports?: { containerPort: number; protocol?: string }[];
+  resources?: { requests?: Labels; limits?: Labels };
+}
+
+export interface ContainerState {
+  running?: { startedAt?: string };
+  waiting?: { reason?: string; message?: string };
+  terminated?: { reason?: string; message?: string; exitCode: number };
+}
+
+export interface ContainerStatus {
+  name: string;
+  ready: boolean;
+  restartCount: number;
+  containerID?: string;
+  state?: ContainerState;
+  lastState?: ContainerState;
+}
+
+export interface PodSpec {
+  nodeName?: string;
+  serviceAccountName?: string;
+  containers: Container[];
+  initContainers?: Container[];
+  volumes?: { persistentVolumeClaim?: { claimName: string } }[];
+}
+
+export interface Pod extends ApiObject {
+  spec: PodSpec;
+  status?: {
+    phase?: string;
+    reason?: string;
+    message?: string;
+    podIP?: string;
+    conditions?: Condition[];
+    containerStatuses?: ContainerStatus[];
+    initContainerStatuses?: ContainerStatus[];
+  };
+}
+
+export interface Template {
+  metadata?: { labels?: Labels; annotations?: Labels };
+  spec: PodSpec;
+}
+
+export interface Selector {
+  matchLabels?: Labels;
+  matchExpressions?: { key: string; operator: string; values?: string[] }[];
+}
+
+/** A Deployment, StatefulSet, DaemonSet, ReplicaSet, Job or CronJob. */
+export interface Workload extends ApiObject {
+  spec: {
+    replicas?: number;
+    completions?: number;
+    paused?: boolean;
+    suspend?: boolean;
+    schedule?: string;
+    selector?: Selector;
+    template?: Template;
+    jobTemplate?: { spec: { template: Template } };
+    strategy?: { type?: string };
+    updateStrategy?: { type?: string };
+  };
+  status?: {
+    replicas?: number;
+    readyReplicas?: number;
+    updatedReplicas?: number;
+    desiredNumberScheduled?: number;
+    updatedNumberScheduled?: number;
+    numberReady?: number;
+    succeeded?: number;
+    lastScheduleTime?: string;
+    conditions?: Condition[];
+  };
+}
+
+export interface ControllerRevision extends ApiObject {
+  revision: number;
+  data?: { spec?: { template?: Template & { $patch?: string } } };
+}
+
+export interface Node extends ApiObject {
+  spec?: { unschedulable?: boolean; podCIDR?: string; taints?: { key: string; value?: string; effect: string }[] };
+  status?: {
+    conditions?: Condition[];
+    addresses?: { type: string; address: string }[];
+    capacity?: Labels;
+    nodeInfo?: { kernelVersion?: string; osImage?: string; architecture?: string; containerRuntimeVersion?: string };
+  };
+}
+
+interface LoadBalancerStatus {
+  loadBalancer?: { ingress?: { ip?: string; hostname?: string }[] };
+}
+
+export interface Service extends ApiObject {
+  spec: {
+    type?: string;
+    clusterIP?: string;
+    externalName?: string;
+    externalIPs?: string[];
+    selector?: Labels;
+    ports?: { port: number; nodePort?: number; protocol?: string }[];
+  };
+  status?: LoadBalancerStatus;
+}
+
+export interface EndpointSlice extends ApiObject {
+  endpoints?: { conditions?: { ready?: boolean } }[] | null;
+}
+
+export interface Backend {
+  service?: { name: string; port?: { number?: number; name?: string } };
+}
+
+export interface Ingress extends ApiObject {
+  spec: {
+    ingressClassName?: string;
+    defaultBackend?: Backend;
+    tls?: { hosts?: string[] }[];
+    rules?: { host?: string; http?: { paths: { path?: string; backend: Backend }[] } }[];
+  };
+  status?: LoadBalancerStatus;
+}
+
+export interface Network extends ApiObject {
+  spec?: { cidr?: string; vni?: number; blockSize?: number };
+}
+
+export interface AddressPool extends ApiObject {
+  spec: { addresses: string[] };
+}
+
+export interface Image extends ApiObject {
+  spec: { reference: string; digest: string; size?: number; platforms?: { architecture: string }[] };
+  status?: { holders?: string[] };
+}
+
+export interface Claim extends ApiObject {
+  spec: { volumeName?: string; storageClassName?: string; resources?: { requests?: Labels } };
+  status?: { phase?: string; capacity?: Labels };
+}
+
+export interface Volume extends ApiObject {
+  spec: {
+    capacity?: Labels;
+    persistentVolumeReclaimPolicy?: string;
+    claimRef?: { namespace: string; name: string };
+    nodeAffinity?: { required?: { nodeSelectorTerms: Selector[] } };
+  };
+  status?: { phase?: string };
+}
+
+export interface Event extends ApiObject {
+  type?: string;
+  reason?: string;
+  message?: string;
+  count?: number;
+  lastTimestamp?: string | null;
+  eventTime?: string | null;
+  involvedObject: { kind?: string; namespace?: string; name?: string };
+}
+
+export interface Member {
+  name: string;
+  address: string;
+  state: string;
+  role: string;
+  diskFull?: boolean;
+  networkBlocked?: boolean;
+  peersUnreachable?: boolean;
+}
+
+/** The response of `/skein/v1/cluster`. */
+export interface ClusterStatus {
+  node: string;
+  leader: string | null;
+  voters: string[];
+  members: Member[];
+  advice?: string | null;
+  brake?: boolean;
+  keyring?: { note?: string | null };
+  images?: { lost?: string[]; unavailable?: string[]; underReplicated?: string[] } | null;
+}

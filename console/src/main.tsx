@@ -16,7 +16,7 @@ async function firstNamespace() {
   const current = session();
   if (!current) return "";
   const chosen = sessionStorage.getItem("namespace") ?? current.namespace;
-  return chosen ?? ((await isAllowed("list", PODS)) ? "" : current.defaultNamespace);
+  return chosen ?? ((await isAllowed("list", PODS)) ? "" : "default");
 }
 
 async function main() {

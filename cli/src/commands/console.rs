@@ -24,7 +24,7 @@ pub struct Console {
     /// Port on 127.0.0.1 [default: a free port].
     #[arg(short, long)]
     port: Option<u16>,
-    /// Namespace to show first [default: all, if you may list their pods].
+    /// Namespace to show first [default: the kubeconfig's, or else all].
     #[arg(short, long)]
     namespace: Option<String>,
     /// Print the address without opening a browser.

@@ -6,8 +6,6 @@ interface Session {
   token: string;
   /** The value of `--namespace`. */
   namespace: string | null;
-  /** For a user who may not list all pods. */
-  defaultNamespace: string;
 }
 
 const KEY = "session";

@@ -26,7 +26,7 @@ export function useWorkloads(namespace: string) {
 export const templateOf = ({ spec }: Workload) => spec.template ?? spec.jobTemplate?.spec.template;
 
 export const imagesOf = (template?: Template) =>
-  template?.spec.containers.map(({ image }) => shortImage(image)).join(", ") ?? "";
+  [...new Set(template?.spec.containers.map(({ image }) => shortImage(image)))].join(", ");
 
 export function Progress({ workload }: { workload: Workload }) {
   if (workload.spec.schedule) return <code>{workload.spec.schedule}</code>;

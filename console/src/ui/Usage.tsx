@@ -10,6 +10,8 @@ import { Card, Note } from "./basics";
 import { useIsDark } from "./theme";
 
 const INTERVAL_MS = 2000;
+/** CPU usage needs two samples. */
+const FIRST_INTERVAL_MS = 500;
 const SAMPLES = 300;
 const SHORTEST_SECONDS = 60;
 const HEIGHT = 150;
@@ -31,7 +33,7 @@ function useSamples(routes: string) {
       request<{ cpu_ns?: number; memory_bytes?: number } | null>(path, { signal, timeoutMs: 5000 });
     const run = async () => {
       let last: { time: number; used: number } | undefined;
-      while (!signal.aborted) {
+      for (let isFirst = true; !signal.aborted; isFirst = false) {
         const sample: Sample = { seconds: Date.now() / 1000, cpu: null, memory: null };
         try {
           const parts = await Promise.all(routes.split(" ").map(read));
@@ -47,7 +49,7 @@ function useSamples(routes: string) {
           setError(`The usage is not available: ${messageOf(error)}`);
         }
         setSamples((samples) => [...samples.slice(1 - SAMPLES), sample]);
-        await sleep(INTERVAL_MS, signal);
+        await sleep(isFirst ? FIRST_INTERVAL_MS : INTERVAL_MS, signal);
       }
     };
     void run();
@@ -90,6 +92,8 @@ const SCALES = {
 
 type Field = keyof typeof SCALES;
 
+const timeRange = (first: number, last: number): Plot.Range.MinMax => [first, Math.max(last, first + SHORTEST_SECONDS)];
+
 function createPlot(element: HTMLElement, field: Field, onHover: (index?: number) => void) {
   const { format, least, color, steps } = SCALES[field];
   const css = (name: string) => () => getComputedStyle(element).getPropertyValue(name);
@@ -102,7 +106,7 @@ function createPlot(element: HTMLElement, field: Field, onHover: (index?: number
     cursor: { y: false, drag: { x: false } },
     hooks: { setCursor: [({ cursor }) => onHover(cursor.idx ?? undefined)] },
     scales: {
-      x: { range: (_, min, max) => [min, Math.max(max, min + SHORTEST_SECONDS)] },
+      x: { range: ({ data: [times] }) => timeRange(times[0] ?? Date.now() / 1000, times[times.length - 1] ?? 0) },
       y: { range: (_, __, max) => [0, Math.max(max * 1.25, least)] },
     },
     axes: [

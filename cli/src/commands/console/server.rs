@@ -125,7 +125,7 @@ impl Server {
             return failure(StatusCode::UNAUTHORIZED, "the link is invalid or has already been used");
         }
         println!("A browser signed in. For another one, use {}", self.link());
-        let body = json!({"token": session, "namespace": self.namespace, "defaultNamespace": "default"});
+        let body = json!({"token": session, "namespace": self.namespace});
         response(StatusCode::OK, JSON, body.to_string())
     }
 

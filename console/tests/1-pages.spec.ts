@@ -1,0 +1,181 @@
+// Every page, and what a user can do on it.
+
+import { leader, skein } from "./cluster";
+import { button, expect, region, row, screenshot, test, visit } from "./fixtures";
+
+/** Each page, with a text that shows it has loaded. */
+const PAGES = {
+  "": "db-0",
+  nodes: "host3",
+  "nodes/-/host1": /(\dm|\d cores?) of \d+ cores?/,
+  workloads: "report",
+  "workloads/unknown/page": "no page",
+  "deployments/shop/web": "6 total",
+  "deployments/shop/web/revisions": "Current",
+  "deployments/shop/web/yaml": "kind: Deployment",
+  "cronjobs/shop/report": "No jobs",
+  pods: "db-0",
+  "pods/shop/db-0": /\d [KM]iB/,
+  "pods/shop/db-0/logs": "checkpoint 1",
+  "pods/shop/db-0/terminal": "built-in shell",
+  "pods/default/mailer/events": "<img src=x onerror=alert(1)>",
+  "pods/shop/missing": "does not exist",
+  services: "6 endpoints",
+  "services/shop/web": "6 total",
+  ingresses: "shop.example.org",
+  "ingresses/shop/storefront": "shop.example.org",
+  networks: "10.42.0.0/16",
+  images: "testbed-busybox:1",
+  volumes: "shop/data-db-0",
+  "persistentvolumeclaims/shop/data-db-0": "1 total",
+  events: "total",
+};
+
+for (const colorScheme of ["light", "dark"] as const) {
+  for (const width of [1360, 390]) {
+    test(`every page loads and fits: ${colorScheme}, ${width} pixels`, async ({ page, open }) => {
+      await page.setViewportSize({ width, height: 850 });
+      await page.emulateMedia({ colorScheme });
+      await open();
+      await expect(page.locator("html")).toHaveAttribute("data-theme", colorScheme);
+      for (const [path, text] of Object.entries(PAGES)) {
+        await visit(page, path);
+        await expect(page.getByRole("main"), path).toContainText(text);
+        await screenshot(page, `${colorScheme}-${width}/${path.replaceAll("/", "_") || "overview"}`);
+        const overflows = (all: Element[]) =>
+          all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.outerHTML.slice(0, 40));
+        expect(await page.locator("html, main, .rows").evaluateAll(overflows), path).toEqual([]);
+        await expect(page.locator("main img")).toHaveCount(0);
+      }
+    });
+  }
+}
+
+test("the map shows roles and pods, and explains a failure", async ({ page, open }) => {
+  await open();
+  await expect(page.getByRole("article", { name: leader() })).toContainText("Leader");
+  await expect(page.getByRole("article").filter({ hasText: "Voter" })).toHaveCount(2);
+  const node = skein("get pod -n shop db-0 -o jsonpath={.spec.nodeName}");
+  await expect(
+    page.getByRole("article", { name: node }).getByRole("link", { name: "shop/db-0: Running" }),
+  ).toBeVisible();
+  await expect(region(page, "Problems")).toContainText(/default\/mailer.*code 3/);
+  await page.getByLabel("Namespace").selectOption("shop");
+  await expect(region(page, "Problems")).toContainText("No problems");
+  await page.reload();
+  await expect(page.getByLabel("Namespace")).toHaveValue("shop");
+});
+
+test("a workload is scaled, restarted, edited and rolled back", async ({ page, open }) => {
+  const get = (path: string) => skein(`get deployment -n shop web -o jsonpath={${path}}`);
+  const confirm = (name: string) => page.getByRole("dialog").getByRole("button", { name }).click();
+  await open();
+  await visit(page, "deployments/shop/web");
+  await button(page, "Scale").click();
+  await page.getByLabel("Replicas").fill("2");
+  await screenshot(page, "scale");
+  await confirm("Scale");
+  await expect(row(page, "Running")).toHaveCount(2);
+
+  await button(page, "Restart").click();
+  await confirm("Restart");
+  await page.getByRole("link", { name: "Revisions" }).click();
+  await expect(row(page, "Current")).toContainText(/^2/);
+  expect(get(".spec.template.metadata")).toContain("restartedAt");
+  await button(page, "Roll back").click();
+  await confirm("Roll back");
+  await expect(row(page, "Current")).toContainText(/^3/);
+  expect(get(".spec.template.metadata")).not.toContain("restartedAt");
+  skein("rollout status -n shop deployment/web");
+
+  await page.getByRole("link", { name: "YAML" }).click();
+  await expect(region(page, "YAML")).toContainText(`resourceVersion: "${get(".metadata.resourceVersion")}"`);
+  await button(page, "Edit").click();
+  const manifest = await page.getByLabel("Manifest").inputValue();
+  await page.getByLabel("Manifest").fill(manifest.replace("replicas: 2", "replicass: 6"));
+  await button(page, "Save").click();
+  await expect(page.getByRole("alert")).toContainText("replicass");
+  await page.getByLabel("Manifest").fill(manifest.replace("replicas: 2", "replicas: 6"));
+  await button(page, "Save").click();
+  await expect(region(page, "YAML")).toContainText("readyReplicas: 6");
+});
+
+test("a StatefulSet is rolled back", async ({ page, open }) => {
+  skein("rollout restart -n shop statefulset/db");
+  await open();
+  await visit(page, "statefulsets/shop/db/revisions");
+  await button(page, "Roll back").click();
+  await page.getByRole("dialog").getByRole("button", { name: "Roll back" }).click();
+  await expect(row(page, "Current")).toContainText(/^3/);
+  skein("rollout status -n shop statefulset/db");
+});
+
+test("logs are followed as text, and stay when their pod is deleted", async ({ page, open }) => {
+  await open();
+  await visit(page, "pods/shop/db-0/logs");
+  const log = page.getByRole("log");
+  await expect(log).toContainText("<img src=x onerror=alert(1)>");
+  await expect(log).toContainText(`checkpoint ${(await log.locator("div").count()) + 1}`);
+  await page.getByLabel("Filter lines").fill("ONERROR");
+  await expect(log.locator("div")).toHaveCount(1);
+  await page.getByLabel("Filter lines").clear();
+  await page.getByLabel("Container").selectOption("backup");
+  await expect(log).toHaveText("waiting for changes");
+
+  skein("run -d --name brief testbed-busybox:1 echo last words");
+  await visit(page, "pods/default/brief/logs");
+  await expect(log).toHaveText("last words");
+  await button(page, "Delete").click();
+  await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
+  await expect(page.getByText("This Pod was deleted")).toBeVisible();
+  await expect(log).toHaveText("last words");
+});
+
+test("the terminal runs a shell with its size and colors, and usage follows", async ({ page, open }) => {
+  const terminal = region(page, "Terminal");
+  const enter = (line: string) => page.keyboard.type(`${line}\n`);
+  await open();
+  await visit(page, "pods/shop/db-0/terminal");
+  await expect(terminal).toContainText("built-in shell");
+  await enter(String.raw`echo -e "\e[38;2;1;200;3mtrue$((6 * 7)) \e[31mred$((6 * 7))\e[0m"; busybox stty size`);
+  await expect(terminal.getByText("true42")).toHaveCSS("color", "rgb(1, 200, 3)");
+  await expect(terminal.getByText("red42")).toHaveCSS("color", "rgb(204, 0, 0)");
+  await expect(terminal).toContainText(`${await terminal.locator(".xterm-rows > div").count()} 1`);
+  await screenshot(page, "terminal");
+  await enter("exit 7");
+  await expect(terminal).toContainText("Exited with code 7");
+  await button(page, "New session").click();
+  await expect(terminal).toContainText("Connected");
+  await enter("sleep 4321");
+  await expect.poll(() => skein("exec -n shop -c db db-0 ps")).toContain("sleep 4321");
+  await page.keyboard.press("Shift+Tab");
+  await expect(button(page, "New session")).toBeFocused();
+
+  await page.getByRole("navigation", { name: "Tabs" }).getByRole("link", { name: "Overview" }).click();
+  await expect(region(page, "CPU")).toContainText(/\dm/);
+  await expect.poll(() => skein("exec -n shop -c db db-0 ps")).not.toContain("sleep 4321");
+  await screenshot(page, "usage");
+});
+
+test("the keyboard finds a workload, opens a dialog and changes the theme", async ({ page, open }) => {
+  const activate = async (name: string) => {
+    const isFocused = () =>
+      page.locator(":focus").evaluateAll(([one], name) => (one?.ariaLabel ?? one?.textContent) === name, name);
+    for (let presses = 0; presses < 60 && !(await isFocused()); presses++) await page.keyboard.press("Tab");
+    await page.keyboard.press("Enter");
+  };
+  await open();
+  await activate("Workloads");
+  await expect(row(page, "report")).toBeVisible();
+  await page.keyboard.type("/app=web");
+  await expect(page.getByRole("row")).toHaveCount(2);
+  await activate("web");
+  await expect(button(page, "Scale")).toBeVisible();
+  await activate("Scale");
+  await expect(page.getByLabel("Replicas")).toBeFocused();
+  await page.keyboard.press("Escape");
+  await expect(button(page, "Scale")).toBeFocused();
+  await activate("Switch to the dark theme");
+  await page.reload();
+  await expect(page.locator("html")).toHaveAttribute("data-theme", "dark");
+});

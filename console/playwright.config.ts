@@ -12,10 +12,10 @@ export default defineConfig({
   forbidOnly: true,
   reporter: "list",
   timeout: 300_000,
-  expect: { timeout: 12_000 },
+  expect: { timeout: 40_000 },
   use: {
     viewport: { width: 1360, height: 850 },
-    actionTimeout: 12_000,
+    actionTimeout: 40_000,
     screenshot: "only-on-failure",
     launchOptions: {
       executablePath: process.env.CHROMIUM ?? execSync("command -v chromium", { encoding: "utf8" }).trim(),

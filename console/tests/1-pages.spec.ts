@@ -43,7 +43,7 @@ for (const colorScheme of ["light", "dark"] as const) {
         await expect(page.getByRole("main"), path).toContainText(text);
         await screenshot(page, `${colorScheme}-${width}/${path.replaceAll("/", "_") || "overview"}`);
         const overflows = (all: Element[]) =>
-          all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.outerHTML.slice(0, 40));
+          all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.className || one.tagName);
         expect(await page.locator("html, main, .rows").evaluateAll(overflows), path).toEqual([]);
         await expect(page.locator("main img")).toHaveCount(0);
       }

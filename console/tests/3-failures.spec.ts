@@ -14,9 +14,7 @@ test("the map shows pods moving when the leader, which serves the console, loses
   await expect(card.getByRole("link", running).first()).toBeVisible();
 
   testbed("kill", victim);
-  await expect(connection(page)).toHaveText("Reconnecting…");
-  await screenshot(page, "reconnecting");
-  await expect(connection(page)).toContainText("Live via");
+  await expect(connection(page)).toHaveText(new RegExp(`Live via (?!${victim})`));
   await expect(card.getByText("Down", { exact: true })).toBeVisible();
   await expect(region(page, "Problems")).toContainText(new RegExp(`Node ${victim}.*cannot reach this node`));
   await expect(card.getByRole("link", running)).toHaveCount(0);
@@ -33,7 +31,9 @@ test("on a node's socket, the page waits for the agent and then catches up", asy
   await expect(connection(page)).toHaveText("Live via host2");
   testbed("stop-agent", "host2");
   await expect(page.getByRole("alert")).toContainText("connect to the agent");
+  await expect(connection(page)).toHaveText("Reconnecting…");
   await expect(page.getByRole("article")).toHaveCount(3);
+  await screenshot(page, "reconnecting");
   await expect(() => skein("delete pod mailer --wait=false")).toPass();
   testbed("start", "host2");
   await expect(connection(page)).toHaveText("Live via host2");

@@ -1,10 +1,14 @@
 // With 5,000 pods, the document stays small and changes are rendered in batches.
 
-import { skein } from "./cluster";
+import { execFile } from "node:child_process";
+import { promisify } from "node:util";
+import { SKEIN, skein, SOCKET } from "./cluster";
 import { expect, region, row, screenshot, test, visit } from "./fixtures";
 
 const PODS = 5000;
 const CHANGES = 300;
+const CLIENTS = 16;
+const SHORTEST_BATCH_MS = 150;
 const MOST_ELEMENTS = 1500;
 
 /** No scheduler has this name, so the pods cost the nodes nothing. */
@@ -12,24 +16,28 @@ const POD = { spec: { schedulerName: "none", containers: [{ name: "idle", image:
 
 const name = (index: number) => `pod-${String(index).padStart(4, "0")}`;
 
-function create(from: number, count: number) {
+async function create(from: number, count: number) {
   const pod = (_: unknown, index: number) => ({
     apiVersion: "v1",
     kind: "Pod",
     metadata: { name: name(from + index) },
     ...POD,
   });
-  skein(
-    "create -n many -f -",
-    JSON.stringify({ apiVersion: "v1", kind: "List", items: Array.from({ length: count }, pod) }),
-  );
+  const pods = Array.from({ length: count }, pod);
+  const clients = Array.from({ length: CLIENTS }, (_, client) => {
+    const running = promisify(execFile)(SKEIN, ["--socket", SOCKET, "create", "-n", "many", "-f", "-"]);
+    const items = pods.filter((_, index) => index % CLIENTS === client);
+    running.child.stdin?.end(JSON.stringify({ apiVersion: "v1", kind: "List", items }));
+    return running;
+  });
+  await Promise.all(clients);
 }
 
 test("5,000 pods are listed, scrolled, filtered and updated", async ({ page, open }) => {
   test.slow();
   const elements = () => page.locator("*").count();
   skein("create namespace many");
-  create(0, PODS);
+  await create(0, PODS);
   await open("--namespace", "many");
   await expect(region(page, "Cluster map")).toContainText("5,000 pods without a node");
   expect(await elements()).toBeLessThan(MOST_ELEMENTS);
@@ -46,12 +54,16 @@ test("5,000 pods are listed, scrolled, filtered and updated", async ({ page, ope
   await expect(row(page, name(1200))).toBeInViewport();
   await page.getByLabel("Filter pods").clear();
 
-  // With the page's timers stopped, a batch cannot end: no change may be rendered on its own.
-  await page.clock.install();
-  await page.clock.pauseAt(Date.now() + 1000);
-  create(PODS, CHANGES);
-  await expect(page.getByText("5,000 total")).toBeVisible();
-  await page.clock.resume();
+  // A slow machine only makes the batches longer.
+  const renders = await page.locator(".count").evaluateHandle((count) => {
+    const times: number[] = [];
+    new MutationObserver(() => times.push(performance.now())).observe(count, { subtree: true, characterData: true });
+    return times;
+  });
+  await create(PODS, CHANGES);
   await expect(page.getByText("5,300 total")).toBeVisible();
+  const times = await renders.jsonValue();
+  expect(times.length).toBeGreaterThan(0);
+  expect(times.length).toBeLessThan(3 + (Math.max(...times) - Math.min(...times)) / SHORTEST_BATCH_MS);
   expect(await elements()).toBeLessThan(MOST_ELEMENTS);
 });

@@ -166,11 +166,16 @@ class Collection<T extends ApiObject> {
   }
 }
 
-export function useCollection<T extends ApiObject>(resource: Resource<T>, filter: Filter = {}): Snapshot<T> {
+function sharedCollection<T extends ApiObject>(resource: Resource<T>, filter: Filter) {
   const scope = resource.namespaced ? filter.namespace : "";
   const key = [resource.plural, scope, filter.labelSelector, filter.fieldSelector].join("\n");
   const collection = (collections.get(key) as Collection<T> | undefined) ?? new Collection(key, resource, filter);
   collections.set(key, collection);
+  return collection;
+}
+
+export function useCollection<T extends ApiObject>(resource: Resource<T>, filter: Filter = {}): Snapshot<T> {
+  const collection = sharedCollection(resource, filter);
   const snapshot = useStore(collection.snapshot);
   useLayoutEffect(() => collection.acquire(), [collection]);
   return snapshot;

@@ -2,7 +2,7 @@
 
 import { Component, type ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
-import { useCollection } from "../api/collection";
+import { combine, type Snapshot, useCollection } from "../api/collection";
 import { cluster } from "../api/connection";
 import { EVENTS, NODES, PODS } from "../api/resources";
 import type { ClusterStatus, Pod } from "../api/types";
@@ -53,7 +53,7 @@ export function OverviewPage() {
   const unscheduled = podsByNode.get("");
   const active = pods.items.map(podHealth).filter(({ tone }) => tone !== "idle");
   const knownNodes = nodes.filter(({ node, member }) => node ?? member);
-  const isLoading = [nodeList, pods, workloads].some(({ state }) => state === "loading");
+  const { state } = combine<unknown>([pods, workloads]);
   return (
     <Page title="Overview">
       <div class="tiles">
@@ -83,7 +83,7 @@ export function OverviewPage() {
         />
       </div>
       <div class="overview">
-        <Problems problems={findProblems(status, nodes, workloads.items, pods.items)} isLoading={isLoading} />
+        <Problems problems={findProblems(status, nodes, workloads.items, pods.items)} state={state} />
         <section class="map" aria-label="Cluster map">
           {nodeList.state === "forbidden" && !status && (
             <Note>You do not have permission to list nodes. The map shows those that run your pods.</Note>
@@ -231,13 +231,14 @@ class PodTiles extends Component<PodTilesProps> {
   }
 }
 
-function Problems({ problems, isLoading }: { problems: Problem[]; isLoading: boolean }) {
+function Problems({ problems, state }: { problems: Problem[]; state: Snapshot<unknown>["state"] }) {
   const [limit, setLimit] = useState(SHOWN_PROBLEMS);
   const hidden = problems.length - limit;
   return (
     <Card title="Problems" aside={problems.length > 0 && <span class="count">{number(problems.length)}</span>}>
-      {problems.length === 0 &&
-        (isLoading ? <p class="empty">Loading…</p> : <Note tone="good">No problems found.</Note>)}
+      {problems.length === 0 && state === "loading" && <p class="empty">Loading…</p>}
+      {problems.length === 0 && state === "live" && <Note tone="good">No problems found.</Note>}
+      {(state === "forbidden" || state === "failed") && <Note>Some pods or workloads could not be checked.</Note>}
       <ul class="feed">
         {problems.slice(0, limit).map(({ key, subject, link, tone, label, reason }) => (
           <li key={key}>

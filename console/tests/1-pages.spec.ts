@@ -60,6 +60,13 @@ test("the map shows roles and pods, and explains a failure", async ({ page, open
     page.getByRole("article", { name: node }).getByRole("link", { name: "shop/db-0: Running" }),
   ).toBeVisible();
   await expect(region(page, "Problems")).toContainText(/default\/mailer.*code 3/);
+  await visit(page, "events");
+  await page.getByLabel("Filter events").fill("markup");
+  await button(page, "<img src=x onerror=alert(1)>").click();
+  await expect(page.getByRole("dialog")).toContainText(/Pod mailer.*<img/);
+  await screenshot(page, "event");
+  await button(page, "Close").click();
+  await visit(page, "");
   await page.getByLabel("Namespace").selectOption("shop");
   await expect(region(page, "Problems")).toContainText("No problems");
   await page.reload();
@@ -139,7 +146,7 @@ test("the terminal runs a shell with its size and colors, and usage follows", as
   await expect(terminal).toContainText("built-in shell");
   await enter(String.raw`echo -e "\e[38;2;1;200;3mtrue$((6 * 7)) \e[31mred$((6 * 7))\e[0m"; busybox stty size`);
   await expect(terminal.getByText("true42")).toHaveCSS("color", "rgb(1, 200, 3)");
-  await expect(terminal.getByText("red42")).toHaveCSS("color", "rgb(204, 0, 0)");
+  await expect(terminal.getByText("red42")).toHaveCSS("color", "rgb(255, 127, 134)");
   await expect(terminal).toContainText(`${await terminal.locator(".xterm-rows > div").count()} 1`);
   await screenshot(page, "terminal");
   await enter("exit 7");

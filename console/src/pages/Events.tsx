@@ -1,12 +1,12 @@
 // Events, newest first.
 
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Snapshot, useCollection } from "../api/collection";
 import { EVENTS } from "../api/resources";
 import type { Event } from "../api/types";
 import { scope } from "../router";
 import { useStore } from "../store";
-import { Badge, Link, Page } from "../ui/basics";
+import { Age, Badge, Link, Page } from "../ui/basics";
 import { ageColumn, byUid, type Column, NAMESPACE, Table } from "../ui/Table";
 
 export const lastSeen = (event: Event) => event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp;
@@ -38,22 +38,58 @@ const MESSAGE: Column<Event> = {
   value: ({ message = "", count = 1 }) => (count > 1 ? `${message} (${count} times)` : message),
 };
 
+/** Shows all of a message that its row may cut off. */
+function EventDialog({ event, onClose }: { event: Event; onClose: () => void }) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  return (
+    <dialog ref={dialog} aria-label="Event" onClose={onClose}>
+      <form>
+        <h2>{OBJECT.render?.(event)}</h2>
+        <p>
+          {REASON.render?.(event)} <Age since={lastSeen(event)} suffix="ago" />
+        </p>
+        <p>{MESSAGE.value(event)}</p>
+        <div class="actions">
+          <button type="button" onClick={() => dialog.current?.close()}>
+            Close
+          </button>
+        </div>
+      </form>
+    </dialog>
+  );
+}
+
 export function EventTable({ source, context = [] }: { source: Snapshot<Event>; context?: (Column<Event> | false)[] }) {
   const [onlyWarnings, setOnlyWarnings] = useState(false);
   const items = onlyWarnings ? source.items.filter(({ type }) => type === "Warning") : source.items;
+  const [opened, setOpened] = useState<Event>();
+  const render = (event: Event) => (
+    <button class="text" onClick={() => setOpened(event)}>
+      {MESSAGE.value(event)}
+    </button>
+  );
   return (
-    <Table
-      noun="events"
-      source={{ ...source, items }}
-      rowKey={byUid}
-      hint="They are kept for one hour."
-      columns={[{ ...ageColumn("Age", lastSeen), order: recency, essential: true }, REASON, ...context, MESSAGE]}
-      controls={
-        <label>
-          <input type="checkbox" onChange={(event) => setOnlyWarnings(event.currentTarget.checked)} /> Warnings only
-        </label>
-      }
-    />
+    <>
+      {opened && <EventDialog event={opened} onClose={() => setOpened(undefined)} />}
+      <Table
+        noun="events"
+        source={{ ...source, items }}
+        rowKey={byUid}
+        hint="They are kept for one hour."
+        columns={[
+          { ...ageColumn("Age", lastSeen), order: recency, essential: true },
+          REASON,
+          ...context,
+          { ...MESSAGE, render },
+        ]}
+        controls={
+          <label>
+            <input type="checkbox" onChange={(event) => setOnlyWarnings(event.currentTarget.checked)} /> Warnings only
+          </label>
+        }
+      />
+    </>
   );
 }
 

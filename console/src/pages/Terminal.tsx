@@ -20,7 +20,7 @@ function connect(element: HTMLElement, path: string, report: (state: Health) => 
     fontSize: 13,
     lineHeight: 1.2,
     scrollback: 5000,
-    theme: { background: backgroundColor, foreground: color },
+    theme: { background: backgroundColor, foreground: color, red: "#ff7f86", blue: "#6fb0ff", magenta: "#d49bf0" },
   });
   const fit = new FitAddon();
   emulator.loadAddon(fit);

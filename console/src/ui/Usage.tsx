@@ -66,7 +66,9 @@ interface Props {
 }
 
 export function Usage({ paths, cpu, memory }: Props) {
-  const { samples, error } = useSamples(paths.join(" "));
+  const { samples: measured, error } = useSamples(paths.join(" "));
+  // Varying response times can push a rate above the limit.
+  const samples = measured.map((sample) => ({ ...sample, cpu: sample.cpu && Math.min(sample.cpu, cpu || Infinity) }));
   return (
     <>
       {error && <Note>{error}</Note>}
@@ -119,7 +121,15 @@ function createPlot(element: HTMLElement, field: Field, onHover: (index?: number
         values: (_, ticks) => ticks.map((tick) => (tick ? format(tick) : "0")),
       },
     ],
-    series: [{}, { stroke: css(color), fill: () => `${css(color)()}22`, width: 2, points: { show: false } }],
+    series: [
+      {},
+      {
+        stroke: css(color),
+        fill: () => `${css(color)()}22`,
+        width: 2,
+        points: { size: 4, space: 12, fill: css(color) },
+      },
+    ],
   };
   return new Plot(options, [[], []], element);
 }

@@ -1,7 +1,7 @@
 // A table that can be filtered and sorted. It renders only the rows in view, so its length does not matter.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { Snapshot } from "../api/collection";
 import type { ApiObject } from "../api/types";
 import { compare, number } from "../model/format";
@@ -66,7 +66,7 @@ export function Table<T>({ noun, source, rowKey, title, hint, controls, ...props
   const { items, state, message } = source;
   const rows = sorted(matching(items, columns, search), columns, sort.title, sort.direction);
   const input = useRef<HTMLInputElement>(null);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const focus = (event: KeyboardEvent) => {
       if (event.key !== "/" || !input.current || (event.target as Element).closest("input, textarea, select, dialog"))
         return;

@@ -346,7 +346,9 @@ fn the_cli_fails_over(ann: &Account<'_>) {
 
 fn a_restored_cluster_has_the_users_but_no_credentials(world: &World) {
     root(world, 0, "skein cluster backup /srv/backup");
-    [0, 2].into_iter().for_each(|node| _ = world.host(node).stop_agent(Signal::SIGKILL).unwrap());
+    for node in [0, 2] {
+        world.host(node).stop_agent(Signal::SIGKILL).unwrap();
+    }
     std::fs::copy(world.host(0).srv_path().join("backup"), world.host(LAPTOP).srv_path().join("backup"))
         .unwrap();
     world.host(LAPTOP).start_agent().unwrap();

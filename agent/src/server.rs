@@ -128,9 +128,14 @@ async fn admit(
         return Err(ApiError::Unavailable(removal::MESSAGE.into()));
     }
     let presented = authentication::authenticate(presented);
-    let mut user = tokens::authenticate(&server.tokens, presented, request.headers_mut())
-        .await?
-        .with_group(AUTHENTICATED);
+    let is_unconfirmed = request.extensions().get().is_some_and(|own: &Connection| own.is_unconfirmed);
+    let mut user = match tokens::authenticate(&server.tokens, presented, request.headers_mut()).await {
+        Err(ApiError::Unauthorized) if is_unconfirmed => {
+            let why = "this node does not know the credential, and has no leader to ask: use another node";
+            return Err(ApiError::Unavailable(why.into()));
+        }
+        user => user?.with_group(AUTHENTICATED),
+    };
     request.extensions().get().into_iter().for_each(Connection::mark_authenticated);
     entry.user = Some(user.clone());
     if let Some(other) = impersonation::take(request.headers_mut())? {

@@ -123,9 +123,15 @@ impl Certificate {
         self.subject.is_in(MASTERS)
     }
 
+    /// Its subject and fingerprint, for the audit log. This alone authenticates nobody.
+    pub fn identified_subject(&self) -> User {
+        let id = vec![format!("X509SHA256={}", self.fingerprint)];
+        User { extra: [(CREDENTIAL_ID.into(), id)].into(), ..self.subject.clone() }
+    }
+
     /// Its user in this state. `None` if it is revoked. Does not check expiry.
     pub fn user(&self, view: &View) -> Option<User> {
-        let mut user = self.subject.clone();
+        let mut user = self.identified_subject();
         if self.is_legacy() {
             accepts_legacy(view).then_some(())?;
         } else {
@@ -133,7 +139,6 @@ impl Certificate {
             (record.info.user == user.name && record.has_user(view)).then_some(())?;
             (user.uid, user.groups) = (record.user_uid, record.info.groups);
         }
-        user.extra.insert(CREDENTIAL_ID.into(), vec![format!("X509SHA256={}", self.fingerprint)]);
         Some(user)
     }
 

@@ -62,6 +62,7 @@ impl Entry {
     pub fn begin<B>(log: &AuditLog, request: &Request<B>) -> Entry {
         let connection = request.extensions().get::<Connection>().cloned();
         let has_certificate = connection.as_ref().is_some_and(|connection| connection.has_certificate);
+        let user = connection.as_ref().and_then(|connection| connection.rejected.as_deref().cloned());
         Entry {
             log: log.clone(),
             received: clock::wall(),
@@ -73,7 +74,7 @@ impl Entry {
                 || request.headers().contains_key(AUTHORIZATION)
                 || super::tokens::is_in_subprotocol(request.headers()),
             described: None,
-            user: None,
+            user,
             impersonated: None,
             caller: None,
             code: None,

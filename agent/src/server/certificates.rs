@@ -39,6 +39,10 @@ pub struct Authenticated {
 }
 
 impl Authenticated {
+    pub fn subject(&self) -> User {
+        self.certificate.identified_subject()
+    }
+
     /// Completes the user from the credential's record. `None` if the credential is revoked.
     pub async fn confirmed(self, store: &Store) -> Option<Authenticated> {
         Some(Authenticated { user: self.certificate.confirmed_user(store).await?, ..self })

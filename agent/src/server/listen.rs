@@ -122,6 +122,10 @@ pub struct Connection {
     pub peer: Option<IpAddr>,
     /// Whether the client presented a certificate, valid or not.
     pub has_certificate: bool,
+    /// The subject of a certificate from the cluster's CA that has no live record.
+    pub rejected: Option<Arc<User>>,
+    /// Its record may only be newer than the state of this node, which has no leader.
+    pub is_unconfirmed: bool,
     authenticated: Arc<Notify>,
 }
 
@@ -205,10 +209,15 @@ pub fn https(
                 let handshake = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
                 match handshake.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
                     Ok(stream) => {
-                        let proved = match proved(&stream, &certificates) {
-                            Some(proved) => proved.confirmed(&options.credentials).await,
-                            None => None,
-                        };
+                        let mut proved = proved(&stream, &certificates);
+                        if let Some(claimed) = proved.take() {
+                            let subject = claimed.subject();
+                            proved = claimed.confirmed(&options.credentials).await;
+                            let connection = &mut session.connection;
+                            connection.rejected = proved.is_none().then(|| Arc::new(subject));
+                            connection.is_unconfirmed =
+                                proved.is_none() && options.credentials.leader().is_none();
+                        }
                         let slot = slot.or_else(|| max_unauthenticated.try_acquire_owned().ok());
                         if proved.is_none() && slot.is_none() {
                             return debug!(%peer, "too many unauthenticated connections");

@@ -81,6 +81,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         crate::node::build::cache::DIRECTORIES,
         "pods",
         "uploads",
+        "audit",
     ];
     for directory in directories {
         remove(&config.data.join(directory))?;

@@ -242,7 +242,7 @@ pub fn find(typed: &[String]) -> Option<String> {
         Workaround(text) => format!("skein has no '{words}' yet: {text}"),
         Kubectl => {
             format!(
-                "skein has no '{words}' yet: use 'kubectl {words}' after running 'skein kubeconfig --merge'"
+                "skein has no '{words}' yet: use 'kubectl {words}'; on a node, run 'skein kubeconfig --merge' first"
             )
         }
     })

@@ -114,7 +114,9 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         };
         let (is_get, is_post) = (method == "GET", method == "POST");
         for kind in KINDS.iter().chain(&OLDER).chain(&REVIEWS) {
-            for (path, resource) in paths_of(kind, None) {
+            // Only lists span namespaces.
+            let is_cluster_wide = !kind.namespaced || kind.verbs.contains(&"list");
+            for (path, resource) in paths_of(kind, None).into_iter().filter(|_| is_cluster_wide) {
                 add(&path, is_post && resource.starts_with("selfsubject"), Needs::Login);
             }
             for namespace in ["team", "default"].into_iter().filter(|_| kind.namespaced) {
@@ -326,8 +328,24 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
     api.delete(&format!("{RBAC}/clusterrolebindings/nodes")).unwrap();
     world.until("the grant is gone", || client.status("GET", nodes) == 403);
 
+    // The audit log names a revoked credential's user.
+    let revoke = "skein kubeconfig --user jane >/srv/jane && skein credential revoke --user jane";
+    world.run(near, &["sh", "-c", revoke]);
+    let as_jane = ["kubectl", "--kubeconfig", "/srv/jane", "get", "--raw", "/version"];
+    assert!(world.fails(near, &as_jane).contains("logged in"));
+    world.until("the credential is logged", || {
+        let is_janes =
+            |entry: &Value| entry["user"]["username"] == "jane" && entry["user"]["extra"].is_object();
+        audit(&world, near, "denied.log").iter().any(is_janes)
+    });
+
     // Without a quorum, a node decides by the roles that it knows.
     isolate(&world, far);
     world.until("the quorum is lost", || world.status(far).is_some_and(|status| status["leader"].is_null()));
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
+    // Nor can it tell a revoked credential from one that it has not received yet.
+    world.until("the other node has no leader either", || {
+        world.status(near).is_some_and(|status| status["leader"].is_null())
+    });
+    assert!(world.fails(near, &as_jane).contains("no leader to ask"));
 }

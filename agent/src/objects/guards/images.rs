@@ -69,8 +69,8 @@ impl Objects {
         }
         let Some((Wanted::Name(image) | Wanted::Pin(image), _)) = needs.first() else { return Ok(()) };
         Err(write.denied(format!(
-            "User {:?} cannot run image {image:?}: ask its owner to share it ('skein repository share'), or add an \
-             imagePullSecret for {OWN_REGISTRY} that can read it",
+            "User {:?} cannot run image {image:?}: ask an administrator to share it ('skein repository share'), or \
+             add an imagePullSecret for {OWN_REGISTRY} that can read it",
             caller.user.name
         )))
     }

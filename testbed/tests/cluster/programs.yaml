@@ -44,7 +44,7 @@ items:
     volumes: [{name: srv, hostPath: {path: /srv}}]
     containers:
     - name: c
-      image: small:1
+      image: postgres-python:15 # for its dynamic loader
       command:
       - /srv/traefik
       - --providers.kubernetesingress

@@ -329,7 +329,10 @@ fn assert_they_take_effect(world: &World) {
 fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
     let world = released(release);
     start_pods(&world);
-    store_a_binding_and_a_label(&world);
+    // The first release could not store bindings.
+    if release != FIRST {
+        store_a_binding_and_a_label(&world);
+    }
     let stateful_pods = if release == FIRST { 0 } else { stateful::start(&world) };
     let (pods_before, pids_before, objects_before) = (pods(&world, 0), pids(&world), objects(&world, 0));
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
@@ -353,7 +356,6 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
         let said = said(&world, 0, index);
         assert!(said.iter().all(|line| line == "answered"), "{said:?}");
     }
-    assert_they_take_effect(&world);
     // An upgrade opens no port on a further address.
     world.run(0, &["sh", "-c", "ip addr add 10.77.0.111/24 dev eth0 && skein net check"]);
     assert!(serves(&world, 0) && world.http("10.77.0.111:30080").is_none());
@@ -364,6 +366,7 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
     (0..HOSTS).for_each(|index| old_pod_ends_and_new_one_starts(&world, index, &pods_before));
     if release != FIRST {
         stateful::assert_nothing_is_lost(&world);
+        assert_they_take_effect(&world);
     }
 }
 

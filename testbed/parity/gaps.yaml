@@ -77,7 +77,6 @@
     defaults/service-load-balancer#1 body.spec.healthCheckNodePort: absent != "<port of #1>"
     defaults/service-load-balancer#1 body.spec.ports[0].nodePort: "<port of #1>" != "<port of #1>'"
     defaults/volume#1 body.status.lastPhaseTransitionTime: absent != "<time>"
-    defaults/autoscaler#1 body.spec.metrics: absent != [*]
     defaults/limit-range#1 body.spec.limits[Container].default*: absent != {"cpu": "1"}
     subresources/ephemeral-containers#2 body.spec.ephemeralContainers[b].imagePullPolicy: absent != "IfNotPresent"
     subresources/ephemeral-containers#2 body.spec.ephemeralContainers[b].terminationMessage*: absent != "*"
@@ -182,17 +181,15 @@
     access/*#2 body.metadata: absent != {"managedFields": [*]}
     patches/apply#1 status: 415 != 201
 
-- reason: A SelfSubjectReview lacks the credential's ID and its metadata.
+- reason: A SelfSubjectReview lacks its metadata.
   differences: |
-    access/admin#1 body.status.userInfo.extra: absent != {"authentication.kubernetes.io/credential-id": [*]}
     access/*#1 body.metadata: absent != {"creationTimestamp": "<time>"}
 
-- reason: Priorities, autoscalers and limit ranges are stored but have no effect.
+- reason: Priorities and limit ranges are stored but have no effect.
   differences: |
     defaults/pod* body.spec.priority: absent != 0
     defaults/pod* body.spec.preemptionPolicy: absent != "PreemptLowerPriority"
     conflicts/immutable-priority#1 warnings: ["*has no effect*"] != []
-    defaults/autoscaler#1 warnings: ["*has no effect*"] != []
     defaults/limit-range#1 warnings: ["*has no effect*"] != []
 
 - reason: These groups, resources and subresources are not served.
@@ -210,6 +207,5 @@
     discovery/* body*.resources[replicationcontrollers*]: absent != {*}
     discovery/* body*.resources[ipaddresses]: absent != {*}
     discovery/* body*.resources[servicecidrs*]: absent != {*}
-    discovery/* body*.resources[nodes*proxy]: absent != {*}
     discovery/* body*.resources[pods*binding]: absent != {*}
     discovery/* body*.resources[pods*resize]: absent != {*}

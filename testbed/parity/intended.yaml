@@ -47,6 +47,14 @@
   differences: |
     access/invalid-token#2 status: 200 != 401
 
+- reason: Each server has its own administrator's certificate.
+  differences: |
+    access/admin#1 body.status.userInfo.extra.*: "X509SHA256=*" != "X509SHA256=*"
+
+- reason: The metrics API is built in, as in k3s.
+  differences: |
+    discovery/groups#1 body.groups[metrics.k8s.io]: {*} != absent
+
 - reason: Anonymous clients get only the health endpoints, as in k3s.
   differences: |
     access/anonymous-version#1 status: 401 != 200

@@ -28,9 +28,8 @@ SERVICE_RANGE = "10.43.0.0/16"
 START_TIMEOUT_S = 180
 
 ETCD = "etcd --data-dir=etcd --unsafe-no-fsync"
-# It trusts skein's CA, so that one client certificate is the same user on both servers.
 API_SERVER = f"""kube-apiserver --etcd-servers=http://{HOST}:2379 --bind-address={HOST} --advertise-address={HOST}
-    --secure-port={PORT} --tls-cert-file=server.pem --tls-private-key-file=server.key --client-ca-file=clients.pem
+    --secure-port={PORT} --tls-cert-file=server.pem --tls-private-key-file=server.key --client-ca-file=admin.pem
     --authorization-mode=RBAC --allow-privileged --service-cluster-ip-range={SERVICE_RANGE}
     --endpoint-reconciler-type=none --enable-aggregator-routing
     --service-account-issuer=https://kubernetes.default.svc.cluster.local
@@ -38,7 +37,9 @@ API_SERVER = f"""kube-apiserver --etcd-servers=http://{HOST}:2379 --bind-address
 CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false
     --kube-api-qps=500 --kube-api-burst=500 --flex-volume-plugin-dir=flex
     --service-account-private-key-file=server.key --root-ca-file=server.pem"""
+# The administrator has the same name and group as skein's.
 PREPARE = f"""ip link set lo up && mount -t tmpfs -o mode=700 parity "$0" && cd "$0" &&
+    openssl req -x509 -newkey rsa:2048 -nodes -keyout admin.key -out admin.pem -subj /O=system:masters/CN=skein-admin &&
     openssl req -x509 -newkey rsa:2048 -nodes -keyout server.key -out server.pem -subj /CN=reference \
         -addext subjectAltName=IP:{HOST} && echo ready && read -r _"""
 
@@ -61,7 +62,7 @@ def start(admin: Kubeconfig) -> Iterator[int]:
     ):
         if not (holder.stdout and holder.stdout.readline()):
             raise StartError(f"the namespaces could not be set up, which needs root: see {log.name}")
-        _write_credentials(_state(holder.pid), admin)
+        _write_kubeconfig(_state(holder.pid))
         servers = [processes.enter_context(_spawn(holder.pid, command)) for command in (ETCD, API_SERVER)]
         _wait_until_ready(connect(holder.pid, admin), servers)
         processes.enter_context(_spawn(holder.pid, CONTROLLERS))
@@ -72,7 +73,8 @@ def connect(holder: int, admin: Kubeconfig) -> Server:
     # A socket stays in the namespace of the thread that created it.
     inside = ThreadPoolExecutor(1)
     inside.submit(_join_network, holder).result()
-    config = replace(admin, host=HOST, port=PORT, authority=(_state(holder) / "server.pem").read_text())
+    authority, certificate, key = ((_state(holder) / name).read_text() for name in ("server.pem", "admin.pem", "admin.key"))
+    config = replace(admin, host=HOST, port=PORT, authority=authority, certificate=certificate, key=key)
     return Server(config, lambda: inside.submit(socket.socket).result())
 
 
@@ -86,7 +88,7 @@ def _state(holder: int) -> Path:
     return Path(f"/proc/{holder}/root{STATE}")
 
 
-def _write_credentials(state: Path, admin: Kubeconfig) -> None:
+def _write_kubeconfig(state: Path) -> None:
     kubeconfig = {
         "clusters": [{"name": "a", "cluster": {"server": f"https://{HOST}:{PORT}", "certificate-authority": "server.pem"}}],
         "users": [{"name": "a", "user": {"client-certificate": "admin.pem", "client-key": "admin.key"}}],
@@ -94,9 +96,6 @@ def _write_credentials(state: Path, admin: Kubeconfig) -> None:
         "current-context": "a",
     }
     (state / "kubeconfig").write_text(json.dumps(kubeconfig))
-    (state / "clients.pem").write_text(admin.authority)
-    (state / "admin.pem").write_text(admin.certificate)
-    (state / "admin.key").write_text(admin.key)
 
 
 def _spawn(holder: int, command: str) -> subprocess.Popen[bytes]:

@@ -131,8 +131,7 @@ async fn admit(
     let is_unconfirmed = request.extensions().get().is_some_and(|own: &Connection| own.is_unconfirmed);
     let mut user = match tokens::authenticate(&server.tokens, presented, request.headers_mut()).await {
         Err(ApiError::Unauthorized) if is_unconfirmed => {
-            let why = "this node does not know the credential, and has no leader to ask: use another node";
-            return Err(ApiError::Unavailable(why.into()));
+            return Err(ApiError::Unavailable(listen::UNCONFIRMED.into()));
         }
         user => user?.with_group(AUTHENTICATED),
     };

@@ -89,3 +89,18 @@ pub fn keys_of(secret: &Object) -> Option<Vec<Key>> {
         None => Key::of_old_config(&read(".dockercfg")?).ok(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_of_another_reference_under_the_same_name_is_not_found() {
+        let key = keys::object(Image::KIND, "", &object_names("app:1")[0]);
+        let found = ["docker.io/library/app:1", "docker.io/eve/app:1"].map(|reference| {
+            let record = serde_json::json!({"spec": {"reference": reference}}).to_string();
+            by_name(&crate::testing::view(&[(key.clone(), record.into_bytes())]), "app:1").is_some()
+        });
+        assert_eq!(found, [true, false]);
+    }
+}

@@ -115,6 +115,10 @@ impl ListenerOptions {
     }
 }
 
+/// The error for a certificate on a connection that [`Connection::is_unconfirmed`].
+pub const UNCONFIRMED: &str =
+    "this node does not know the credential, and has no leader to ask: use another node";
+
 /// The connection of a request, which is among the request's extensions.
 #[derive(Clone, Default)]
 pub struct Connection {

@@ -94,6 +94,8 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         drain(request).await;
         return refused("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
     }
+    let is_unconfirmed =
+        request.extensions().get().is_some_and(|own: &listen::Connection| own.is_unconfirmed);
     let mut entry = Entry::begin(&registry.audit, &request);
     let view = newest(&registry.images).await;
     let user = match proved {
@@ -112,6 +114,10 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
             drain(request).await;
             Err(Fault::Unauthorized)
         }
+    };
+    let done = match done {
+        Err(Fault::Unauthorized) if is_unconfirmed => Err(Fault::Unavailable(listen::UNCONFIRMED.into())),
+        done => done,
     };
     let mut answer = done.unwrap_or_else(|fault| refused(&path, &fault));
     entry.code = Some(answer.status().as_u16());

@@ -348,4 +348,7 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
         world.status(near).is_some_and(|status| status["leader"].is_null())
     });
     assert!(world.fails(near, &as_jane).contains("no leader to ask"));
+    let registry = format!("--server=https://{}:5000", world.host(near).address());
+    let ping = ["kubectl", "--kubeconfig", "/srv/jane", &registry, "get", "--raw", "/v2/"];
+    assert!(world.fails(near, &ping).contains("ServiceUnavailable"));
 }

@@ -37,8 +37,9 @@ const SILENT_MS: u64 = 60_000;
 pub struct PullRequest {
     pub reference: String,
     pub keys: Vec<Key>,
-    /// Pull even if the cluster has the image, because its tag may have moved. Older nodes expect this field name.
-    pub anew: bool,
+    /// Pull even if the cluster has the image, because its tag may have moved. Older nodes expect the serialized name.
+    #[serde(rename = "anew")]
+    pub refresh: bool,
     /// A user requested the pull, and may just have fixed what made the registry unreachable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub typed: bool,
@@ -122,7 +123,7 @@ impl Images {
                 // A mere update check can wait.
                 Ok(Response::NotPulled { why, settled: true }) => return Err(refused(why)),
                 // The cause may be that node's network or its hosts.toml.
-                Ok(Response::NotPulled { why, .. }) if pull_request.anew => {
+                Ok(Response::NotPulled { why, .. }) if pull_request.refresh => {
                     let node = cluster.roster.all().into_iter().find(|member| member.node_id() == first);
                     let node = node.map_or_else(|| first.to_string(), |member| member.name.clone());
                     return Err(refused(format!("{why} (attempted on node {node})")));
@@ -200,7 +201,7 @@ impl Images {
         let is_complete =
             known.as_ref().is_some_and(|known| !wanted.iter().any(|one| platforms::is_pending(known, one)));
         let reference = named(&pull_request.reference).map_err(settled)?;
-        let source = match known.as_ref().filter(|_| !pull_request.anew) {
+        let source = match known.as_ref().filter(|_| !pull_request.refresh) {
             Some(known) if is_complete => return Ok(known.clone()),
             // A node of a new architecture gets the version that the others run, even if the tag has moved.
             Some(known) => {

@@ -165,7 +165,7 @@ async fn pull(
     let pull_request = PullRequest {
         reference: reference.into(),
         keys: keys(request).await?,
-        anew: true,
+        refresh: true,
         typed: true,
         namespace: None,
     };

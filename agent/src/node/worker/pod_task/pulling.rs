@@ -295,12 +295,12 @@ impl PodTask {
         reference: &str,
         known: Option<&Object>,
     ) -> Result<Pull, ImageError> {
-        let (anew, before) =
+        let (refresh, before) =
             (known.is_some(), known.map(|known| Image::of(known).spec().digest().to_string()));
         named(reference)?;
         let (keys, useless) = self.pull_keys(pod).await;
         let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
-        let request = PullRequest { reference: reference.into(), keys, anew, typed: false, namespace };
+        let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
         if let Some(error) = self.pulling.refuses(&request, clock::millis()) {
             return Err(error);
         }
@@ -308,7 +308,7 @@ impl PodTask {
             Report::warning(Pod::KIND, pod, "FailedToRetrieveImagePullSecret", &message)
                 .send_later(&self.cluster);
         }
-        if !anew {
+        if !refresh {
             let message = format!("Pulling image \"{reference}\"");
             Report::normal(Pod::KIND, pod, "Pulling", &message).send_later(&self.cluster);
         }
@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn failed_pulls_back_off_unless_the_credentials_change() {
-        let request = |anew| PullRequest { reference: "a:1".into(), anew, ..Default::default() };
+        let request = |refresh| PullRequest { reference: "a:1".into(), refresh, ..Default::default() };
         let mut pulling = Pulling::default();
         assert!(pulling.refuses(&request(false), 0).is_none());
         pulling.failed(request(false), "gone", 0);

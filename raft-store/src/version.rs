@@ -36,6 +36,8 @@ pub const PLATFORMS: Version = Version(5);
 pub const ACCESS_CONTROL: Version = Version(5);
 /// Added the nodes' usage reports, autoscaling and the cluster's history.
 pub const MONITORING: Version = Version(5);
+/// Added rebalancing, preemption, automatic rollback and drills.
+pub const HEALING: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

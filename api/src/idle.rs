@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn only_ignored_fields_that_are_set_cause_a_warning() {
         let container = json!({"name": "a", "volumeDevices": [{"name": "v"}]});
-        let spec = json!({"containers": [{"name": "b", "stdin": false}, container], "preemptionPolicy": "Never", "hostUsers": false});
+        let spec = json!({"containers": [{"name": "b", "stdin": false}, container], "resourceClaims": [{"name": "r"}], "preemptionPolicy": "Never", "hostUsers": false});
         let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"phase": "Running"}});
-        let wanted = ["spec.containers[1].volumeDevices", "spec.preemptionPolicy"];
+        let wanted = ["spec.containers[1].volumeDevices", "spec.resourceClaims"];
         let told = warnings("core.v1.Pod", &pod);
         assert_eq!(told.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), wanted);
         let volumes = json!([

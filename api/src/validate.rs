@@ -14,6 +14,7 @@ pub mod network_policy;
 mod placement;
 pub(crate) mod pod;
 pub mod rbac;
+pub mod scheduling;
 pub mod service;
 pub mod sets;
 pub mod volume;

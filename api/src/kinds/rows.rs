@@ -75,6 +75,7 @@ pub static KINDS: [Kind; 41] = [
         selectable_fields: &["spec.unschedulable"],
         columns: tables::NODE,
         cells: tables::node,
+        validate: validate::scheduling::check_node,
         ..BASE
     },
     Kind {
@@ -518,7 +519,9 @@ pub static KINDS: [Kind; 41] = [
         short_names: &["pc"],
         namespaced: false,
         type_name: "scheduling.v1.PriorityClass",
-        idle: true,
+        counts_generation: true,
+        validate: validate::scheduling::check_class,
+        validate_update: validate::scheduling::check_class_update,
         columns: tables::PRIORITY_CLASS,
         cells: tables::rest::priority_class,
         ..BASE

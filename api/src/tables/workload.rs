@@ -19,7 +19,6 @@ pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
     let total = object.list("/spec/containers").len() + sidecars.count();
     let begins = init.len() > 0 && !is_initialized(object);
     let counted = if begins { init.collect() } else { beside };
-    let gates = object.list("/spec/readinessGates").len();
     vec![
         json!(object.name()),
         json!(format!("{ready}/{total}")),
@@ -29,8 +28,20 @@ pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
         or_none(object.text("/status/podIP").to_string()),
         or_none(object.text("/spec/nodeName").to_string()),
         or_none(object.text("/status/nominatedNodeName").to_string()),
-        or_none(if gates == 0 { String::new() } else { format!("0/{gates}") }),
+        or_none(readiness_gates(crate::typed::Pod::of(object))),
     ]
+}
+
+/// How many of the pod's readiness gates are met; empty if it has none.
+fn readiness_gates(pod: crate::typed::Pod<'_>) -> String {
+    let gates = pod.spec().readiness_gates().map(|gate| gate.condition_type());
+    let is_met = |gate: &&str| {
+        pod.status().conditions().any(|found| found.type_() == *gate && found.status().as_str() == "True")
+    };
+    match gates.len() {
+        0 => String::new(),
+        total => format!("{}/{total}", gates.filter(is_met).count()),
+    }
 }
 
 /// Whether this is the status of an init container that runs beside the others.

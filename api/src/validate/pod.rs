@@ -2,18 +2,21 @@
 
 use serde_json::{Value, json};
 
-use super::{container, placement, volume};
+use super::{container, placement, scheduling, volume};
 use crate::errors::Cause;
 use crate::names;
 use crate::object::Object;
 use crate::quantity::Quantity;
+use crate::typed::{Container, PodSpec};
 
 pub fn check(object: &Object) -> Vec<Cause> {
-    check_spec("spec", &object.0["spec"])
+    let mut causes = check_spec("spec", &object.0["spec"]);
+    causes.extend(scheduling::check_gated_pod(object));
+    causes
 }
 
 /// An update may only change images, the grace period and the deadline, add tolerations, and remove
-/// scheduling gates.
+/// scheduling gates. While the pod has any, it may also narrow the choice of nodes.
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let gates = old.list("/spec/schedulingGates");
     if let Some(added) = new.list("/spec/schedulingGates").iter().find(|gate| !gates.contains(gate)) {
@@ -31,7 +34,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         let why = "existing ephemeral containers may not be removed or changed";
         return vec![Cause::forbidden("spec.ephemeralContainers", why)];
     }
-    if stays && frozen_part(old) == frozen_part(new) {
+    if stays && frozen_part(scheduling::narrowed(old, new).as_ref().unwrap_or(old)) == frozen_part(new) {
         return Vec::new();
     }
     vec![Cause::forbidden(
@@ -132,6 +135,7 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
     }
     causes.extend(super::labels(&format!("{path}.nodeSelector"), spec.get("nodeSelector")));
     placement::check(path, spec, &mut causes);
+    scheduling::check_spec(path, PodSpec::new(spec), &mut causes);
     causes
 }
 
@@ -197,6 +201,7 @@ fn check_container(at: &str, container: &Value, volumes: &[String], causes: &mut
     container::mounts(at, container, volumes, causes);
     container::variables(at, container, causes);
     resources(at, &container["resources"], causes);
+    scheduling::check_resources(at, Container::new(container).resources(), causes);
 }
 
 fn ports(at: &str, container: &Value, causes: &mut Vec<Cause>) {

@@ -2,6 +2,8 @@
 //!
 //! It makes no requests: related objects are passed in.
 
+use api::quantity::Quantity;
+use api::typed::{Node, Pod};
 use serde_json::Value;
 
 use super::page::{Page, at, conditions, items, labels, opening, or, pairs, plain};
@@ -55,7 +57,26 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
     let rows: Vec<Vec<String>> = pods.iter().map(row).collect();
     let headers = ["Namespace", "Name", "Status", "CPU Requests", "Memory Requests"];
     page.table(0, &format!("Non-terminated Pods ({} in total)", pods.len()), &headers, &rows);
+    page.table(0, "Allocated resources", &["Resource", "Requests"], &allocated(object, pods));
     page
+}
+
+/// The pods' total request of each resource of the node, as the scheduler counts it.
+fn allocated(node: &Value, pods: &[Value]) -> Vec<Vec<String>> {
+    let resources = Node::new(node).status().allocatable().iter().filter(|(name, _)| *name != "pods");
+    let rows = resources.map(|(name, allocatable)| {
+        let requests = pods.iter().map(|pod| api::resources::request(Pod::new(pod).spec(), name).0);
+        let total = Quantity(requests.fold(0, i128::saturating_add));
+        let percent = total.0.saturating_mul(100) / allocatable.quantity().unwrap_or_default().0.max(1);
+        let text = match name {
+            "memory" | "ephemeral-storage" if total.0 > 0 => {
+                format!("{}Mi", (total.units() + (1 << 20) - 1) >> 20)
+            }
+            _ => total.to_string(),
+        };
+        vec![name.to_string(), format!("{text} ({percent}%)")]
+    });
+    rows.collect()
 }
 
 fn map(page: &mut Page, map: &Value) {

@@ -2,6 +2,7 @@
 //!
 //! It makes no requests: related objects are passed in.
 
+use api::typed::Pod;
 use serde_json::Value;
 
 use super::page::{Page, at, conditions, items, labels, opening, or, owner, pairs, plain, truth};
@@ -10,6 +11,10 @@ use crate::commands::containers::ports;
 pub fn pod(object: &Value) -> Page {
     let mut page = Page::default();
     opening(&mut page, object);
+    let (spec, status) = (Pod::new(object).spec(), Pod::new(object).status());
+    page.some(0, "Priority", &spec.priority().into());
+    page.some(0, "Priority Class Name", &spec.priority_class_name().into());
+    page.some(0, "NominatedNodeName", &status.nominated_node_name().into());
     let (node, host) = (at(object, "/spec/nodeName"), at(object, "/status/hostIP"));
     page.field(0, "Node", if node.is_empty() { "<none>".into() } else { format!("{node}/{host}") });
     page.some(0, "Start Time", &object["status"]["startTime"]);
@@ -24,6 +29,13 @@ pub fn pod(object: &Value) -> Page {
     page.field(0, "IP", or(object, "/status/podIP", "<none>"));
     owner(&mut page, object);
     containers(&mut page, 0, &object["spec"], &object["status"]);
+    if !spec.readiness_gates().is_empty() {
+        page.list(
+            0,
+            "Readiness Gates",
+            spec.readiness_gates().map(|gate| gate.condition_type().into()).collect(),
+        );
+    }
     conditions(&mut page, object, &[("Type", "type"), ("Status", "status"), ("Reason", "reason")]);
     volumes(&mut page, 0, &object["spec"]);
     page.some(0, "QoS Class", &object["status"]["qosClass"]);

@@ -170,6 +170,10 @@ Non-terminated Pods (1 in total):
   Namespace   Name    Status    CPU Requests   Memory Requests
   ---------   ----    ------    ------------   ---------------
   default     web-1   Running   100m+50m       0
+Allocated resources:
+  Resource   Requests
+  --------   --------
+  cpu        150m (7%)
 ";
     assert_eq!(nodes::node(&node, &[pod]).text(), text);
 }

@@ -1,0 +1,39 @@
+//! Resource names, and the amount of a resource that a pod requests.
+
+use crate::quantity::Quantity;
+use crate::typed::{Container, PodSpec, RestartPolicy};
+
+/// Whether an administrator or a vendor defines the resource, such as `example.com/dongle`.
+pub fn is_extended(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/")
+}
+
+/// The sum over containers and sidecars, or the peak of an init container and the sidecars started before it, if that is higher.
+pub fn request(spec: PodSpec<'_>, name: &str) -> Quantity {
+    let of = |container: Container<'_>| container.resources().requests().quantity(name).unwrap_or_default().0;
+    let (mut sidecars, mut peak) = (0_i128, 0);
+    for container in spec.init_containers() {
+        let with_sidecars = sidecars.saturating_add(of(container));
+        match container.restart_policy() {
+            RestartPolicy::Always => sidecars = with_sidecars,
+            _ => peak = peak.max(with_sidecars),
+        }
+    }
+    Quantity(spec.containers().map(of).fold(sidecars, i128::saturating_add).max(peak))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn sidecars_add_to_the_request_and_init_containers_only_raise_it() {
+        let asks = |count: &str, policy: Option<&str>| json!({"restartPolicy": policy, "resources": {"requests": {"a.test/b": count}}});
+        for (init, total) in [("1", 3), ("4", 5)] {
+            let init = [asks("1", Some("Always")), asks(init, None)];
+            let spec = json!({"initContainers": init, "containers": [asks("2", None)]});
+            assert_eq!(request(PodSpec::new(&spec), "a.test/b").units(), total);
+        }
+    }
+}

@@ -48,7 +48,7 @@ impl Load {
         }
     }
 
-    fn subtract(&mut self, pod: &PodInfo) {
+    pub fn subtract(&mut self, pod: &PodInfo) {
         self.change(pod, -1);
         for port in &pod.host_ports {
             if let Some(count) = self.ports.get_mut(port) {
@@ -111,6 +111,10 @@ pub struct Cache {
     dependent_pods: usize,
     /// By group, then by node.
     counts: BTreeMap<String, BTreeMap<String, Count>>,
+    /// The number of pods that occupy a node, by priority.
+    priorities: BTreeMap<Option<i64>, i64>,
+    /// The controllers whose pods are late, with the priority of these pods.
+    awaited: BTreeMap<ObjectKey, i64>,
 }
 
 impl Cache {
@@ -250,6 +254,23 @@ impl Cache {
         &self.loads
     }
 
+    /// The distinct priorities of the pods that occupy a node.
+    pub fn priorities(&self) -> impl Iterator<Item = Option<i64>> {
+        self.priorities.keys().copied()
+    }
+
+    /// The highest priority of the pods that controllers are about to create.
+    pub fn awaited_priority(&self) -> Option<i64> {
+        self.awaited.values().copied().max()
+    }
+
+    pub fn set_awaited(&mut self, owner: &ObjectKey, priority: Option<i64>) {
+        match priority {
+            Some(priority) => self.awaited.insert(owner.clone(), priority),
+            None => self.awaited.remove(owner),
+        };
+    }
+
     fn resolve<'a>(&'a self, keys: Option<&'a Keys>) -> impl Iterator<Item = (&'a ObjectKey, &'a Cached)> {
         keys.into_iter().flatten().filter_map(|key| self.objects.get_key_value(key))
     }
@@ -281,6 +302,7 @@ impl Cache {
         if !pod.is_terminated() {
             self.loads.entry(pod.node.clone()).or_default().add(pod);
             self.count_affinity(pod, 1);
+            self.count_priority(pod, 1);
         }
     }
 
@@ -312,6 +334,15 @@ impl Cache {
         if let Some(load) = self.loads.get_mut(&pod.node).filter(|_| !pod.is_terminated()) {
             load.subtract(pod);
             self.count_affinity(pod, -1);
+            self.count_priority(pod, -1);
+        }
+    }
+
+    fn count_priority(&mut self, pod: &PodInfo, sign: i64) {
+        let count = self.priorities.entry(pod.priority).or_default();
+        *count += sign;
+        if *count == 0 {
+            self.priorities.remove(&pod.priority);
         }
     }
 

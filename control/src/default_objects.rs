@@ -14,11 +14,6 @@ use super::template;
 /// The objects of every namespace, by kind and name.
 const NAMESPACE_OBJECTS: [(&Kind, &str); 2] =
     [(ServiceAccount::KIND, service_accounts::DEFAULT), (ConfigMap::KIND, service_accounts::ROOT_CA)];
-/// Name, value and description.
-const PRIORITY_CLASSES: [(&str, i64, &str); 2] = [
-    ("system-cluster-critical", 2_000_000_000, "For pods that the cluster needs, on whichever machine."),
-    ("system-node-critical", 2_000_001_000, "For pods that their machine needs."),
-];
 
 /// Whether every namespace has an object of this kind and name.
 pub fn is_default_object(kind: &Kind, name: &str) -> bool {
@@ -54,7 +49,7 @@ pub fn of_namespace(cx: &Context<'_>, namespace: &str) -> Step {
 /// Creates the missing priority classes.
 pub fn classes(cx: &Context<'_>) -> Step {
     let mut step = Step::default();
-    for (name, value, description) in PRIORITY_CLASSES {
+    for (name, value, description) in api::priority::SYSTEM_CLASSES {
         if cx.cached(&ObjectKey::new(PriorityClass::KIND, "", name)).is_none() {
             let class = json!({"metadata": {"name": name}, "value": value, "description": description});
             create(cx, PriorityClass::KIND, "", class, &mut step);

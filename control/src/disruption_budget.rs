@@ -24,13 +24,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(budget) = cx.cached(key).filter(|budget| !budget.object.is_deleting()) else { return step };
     let pods = pods(cx, budget);
-    let info = pods.iter().filter_map(|pod| pod.pod.as_ref());
-    let healthy = info.filter(|pod| is_serving(cx, pod)).count() as i64;
-    let expected = expected(cx, PodDisruptionBudget::of(&budget.object).spec(), &pods);
-    let allowed = match &expected {
-        Ok(expected) if expected.pods > 0 => (healthy - expected.healthy).max(0),
-        _ => 0,
-    };
+    let (healthy, expected, allowed) = count(cx, budget, &pods);
     let mut object = budget.object.clone();
     let mut edit = PodDisruptionBudget::edit(&mut object);
     edit.status().observed_generation().set(budget.object.generation());
@@ -53,6 +47,23 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     }
     step.put_changed(key, budget, object);
     step
+}
+
+/// The disruptions that a budget allows now. Its status may lag behind.
+pub fn allowed(cx: &Context<'_>, budget: &Cached) -> i64 {
+    count(cx, budget, &pods(cx, budget)).2
+}
+
+/// The healthy pods, the expected ones, and the allowed disruptions.
+fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> (i64, Result<Expected, String>, i64) {
+    let info = pods.iter().filter_map(|pod| pod.pod.as_ref());
+    let healthy = info.filter(|pod| is_serving(cx, pod)).count() as i64;
+    let expected = expected(cx, PodDisruptionBudget::of(&budget.object).spec(), pods);
+    let allowed = match &expected {
+        Ok(expected) if expected.pods > 0 => (healthy - expected.healthy).max(0),
+        _ => 0,
+    };
+    (healthy, expected, allowed)
 }
 
 fn pods<'a>(cx: &Context<'a>, budget: &Cached) -> Vec<&'a Cached> {

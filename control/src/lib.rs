@@ -35,6 +35,7 @@ mod nodes;
 mod outages;
 mod pod;
 mod pod_security;
+mod priority;
 mod queue;
 mod removal;
 mod replica_set;
@@ -221,6 +222,7 @@ impl Control {
             Work::Balancers => balancers::reconcile(&cx),
             Work::Claim(key) => vec![volumes::reconcile_claim(&cx, key)],
             Work::Volume(key) => vec![volumes::reconcile_volume(&cx, view, key)],
+            Work::Priority(key) => vec![priority::reconcile(&cx, key)],
             Work::Schedule => scheduler::run(&cx),
             Work::Collect(key) => vec![garbage::reconcile(&cx, key)],
             Work::Endpoints(key) if *key == api_service::key() => {
@@ -249,10 +251,12 @@ impl Control {
         if step.requeue {
             self.work_queue.queue.insert(work.clone());
         }
+        let is_blocked = self.pending_writes.conflicts_with(&step) || draft.recreates(&step);
+        priority::track_delay(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
         if step.writes.is_empty() && step.raw_deletes.is_empty() {
             return false;
         }
-        if self.pending_writes.conflicts_with(&step) || draft.recreates(&step) {
+        if is_blocked {
             self.blocked.insert(work.clone());
             return false;
         }

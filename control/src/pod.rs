@@ -1,7 +1,7 @@
 //! The pod fields that the controllers and the scheduler use (phase, conditions, requests), parsed once per
 //! change.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use api::Object;
 use api::quantity::Quantity;
@@ -72,6 +72,10 @@ pub struct PodInfo {
     pub depends_on_pods: bool,
     /// Its pod affinity rules, which also constrain other pods. Equal rules have equal text.
     pub affinity_rules: Option<String>,
+    /// `None` until its class is resolved: see [`super::priority`].
+    pub priority: Option<i64>,
+    /// The node whose capacity is held for it; empty unless it waits for this scheduler.
+    pub nominated_node: String,
 }
 
 /// The scheduler of pods without a `schedulerName`.
@@ -100,10 +104,15 @@ impl PodInfo {
             scheduling_class: None,
             depends_on_pods: false,
             affinity_rules: affinity_rules(pod),
+            priority: spec.priority(),
+            nominated_node: String::new(),
         };
         info.depends_on_pods =
             info.affinity_rules.is_some() || !spec.topology_spread_constraints().is_empty();
-        info.scheduling_class = info.awaits_scheduling(spec).then(|| info.scheduling_class(pod));
+        if info.awaits_scheduling(spec) {
+            info.nominated_node = Pod::of(pod).status().nominated_node_name().to_string();
+            info.scheduling_class = Some(info.scheduling_class(pod));
+        }
         info
     }
 
@@ -122,7 +131,9 @@ impl PodInfo {
         let claims: Vec<&str> = self.claims.iter().map(ObjectKey::as_str).collect();
         let network = json!([pod.namespace(), api::network::named_by(pod), spec.host_network()]);
         let parts = json!([rules, self.host_ports, self.extended, claims, network]);
-        format!("{} {:?} {parts}", self.group, self.requests)
+        let is_container = api::containers::is(pod, api::containers::CONTAINER);
+        let priority = (self.priority, spec.priority_class_name(), spec.preemption_policy(), is_container);
+        format!("{} {:?} {parts} {priority:?} {}", self.group, self.requests, self.nominated_node)
     }
 
     pub fn is_terminated(&self) -> bool {
@@ -185,20 +196,12 @@ fn claims(pod: &Object) -> Vec<ObjectKey> {
 }
 
 fn extended(spec: PodSpec<'_>) -> Vec<(String, i64)> {
-    let mut sums: BTreeMap<String, i64> = BTreeMap::new();
-    let requested = |container: Container<'_>| -> Vec<(String, i64)> {
-        let others =
-            container.resources().requests().iter().filter(|(name, _)| !matches!(*name, "cpu" | "memory"));
-        others.filter_map(|(name, amount)| Some((name.to_string(), amount.quantity()?.units()))).collect()
-    };
-    for (name, amount) in spec.containers().flat_map(requested) {
-        *sums.entry(name).or_default() += amount;
-    }
-    for (name, amount) in spec.init_containers().flat_map(requested) {
-        let sum = sums.entry(name).or_default();
-        *sum = amount.max(*sum);
-    }
-    sums.into_iter().filter(|(_, amount)| *amount > 0).collect()
+    let containers = spec.containers().chain(spec.init_containers());
+    let names =
+        containers.flat_map(|container| container.resources().requests().iter().map(|(name, _)| name));
+    let names: BTreeSet<&str> = names.filter(|name| !matches!(*name, "cpu" | "memory")).collect();
+    let sums = names.into_iter().map(|name| (name.to_string(), api::resources::request(spec, name).units()));
+    sums.filter(|(_, amount)| *amount > 0).collect()
 }
 
 fn host_ports(spec: PodSpec<'_>) -> Vec<HostPort> {

@@ -21,7 +21,7 @@ use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodInfo;
 use super::step::namespace_key;
-use super::{api_service, balancers, default_objects};
+use super::{api_service, balancers, default_objects, priority};
 
 /// One reconciliation to run. The variants are in order of priority: deleting pods comes before creating them, creating before
 /// scheduling, and status reports come last.
@@ -39,6 +39,7 @@ pub enum Work {
     Classes,
     Claim(ObjectKey),
     Volume(ObjectKey),
+    Priority(ObjectKey),
     Schedule,
     Endpoints(ObjectKey),
     Ingresses,
@@ -158,7 +159,12 @@ pub fn on_change(
         on_version(cache, key, version, queue);
     }
     match cached.kind.id() {
-        Pod::ID => on_pod_change(cache, before, after, queue),
+        Pod::ID => {
+            queue.extend(
+                after.filter(|pod| priority::is_unresolved(pod)).map(|_| Work::Priority(key.clone())),
+            );
+            on_pod_change(cache, before, after, queue);
+        }
         Node::ID => {
             queue.extend([Work::Schedule, api_service()]);
             queue.extend(cache.of_kind(DaemonSet::KIND).map(|(key, _)| Work::DaemonSet(key.clone())));
@@ -239,6 +245,9 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
         }
         PriorityClass::ID => {
             queue.insert(Work::Classes);
+            let unresolved = cache.of_kind(Pod::KIND).filter(|(_, pod)| priority::is_unresolved(pod));
+            queue.extend(unresolved.map(|(key, _)| Work::Priority(key.clone())));
+            queue.extend(cache.has_unscheduled().then_some(Work::Schedule));
         }
         _ if default_objects::is_default_object(cached.kind, object.name()) => {
             queue.insert(Work::Namespace(object.namespace().to_string()));
@@ -306,7 +315,12 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
         |pod: &Option<PodInfo>| pod.as_ref().filter(|pod| occupies_node(pod)).map(|pod| pod.node.clone());
     let changed = cache.has_dependent_pods()
         && (occupied_node(&old) != occupied_node(&new) || labels(before) != labels(after));
-    if needs_scheduling || changed || (freed && cache.has_unscheduled()) {
+    // A nomination holds capacity, and a new priority can make a pod a victim.
+    let released = old.as_ref().is_some_and(|old| {
+        (!old.nominated_node.is_empty() && scheduling_class(&new).is_none())
+            || new.as_ref().is_some_and(|new| new.priority != old.priority)
+    });
+    if needs_scheduling || changed || ((freed || released) && cache.has_unscheduled()) {
         queue.insert(Work::Schedule);
     }
     let node = new.map(|pod| pod.node).filter(|node| !node.is_empty());

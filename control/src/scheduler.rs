@@ -1,31 +1,37 @@
 //! The scheduler: filters and scores nodes for each pending pod, and explains why a pod does not fit.
 //!
-//! All pending pods are scheduled in one pass, which accounts for the pods that it has already placed. Nodes
-//! are compared once for each group of equivalent pods.
+//! All pending pods are scheduled in one pass, highest priority first, which accounts for the pods that it has
+//! already placed. Nodes are compared once for each group of equivalent pods. A pod that does not fit may
+//! displace others ([`preemption`]).
 
 mod addresses;
 mod affinity;
 mod claims;
 mod filter;
+mod nominations;
+mod preemption;
 mod score;
 mod terms;
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::typed::ConditionStatus::{False, True};
 use api::typed::{Node, Pod};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use super::cache::{Cached, Count, Load, PodRef};
 use super::conditions::{self, Condition};
 use super::key::ObjectKey;
 use super::pod::PodInfo;
+use super::priority;
 use super::step::{Context, Step};
 use super::volumes::binding::Binding;
 use affinity::{PlacedRules, PodRules};
 use claims::Claims;
 pub use filter::{NodeInfo, pinned_node, tolerates};
+use preemption::Preemptions;
 use score::ScoreInputs;
 use terms::Term;
 
@@ -33,6 +39,8 @@ use terms::Term;
 const MAX_PLACED: usize = 500;
 /// The maximum number of pods marked unschedulable in one pass. The rest follow a second later.
 const MAX_UNSCHEDULABLE: usize = 200;
+/// The maximum number of pods that preempt others in one pass.
+const MAX_PREEMPTIONS: usize = 50;
 
 /// One scheduling pass, which accounts for its own placements.
 struct Pass<'a> {
@@ -44,28 +52,101 @@ struct Pass<'a> {
     placed_rules: BTreeMap<&'a str, PlacedRules>,
     /// The claims bound in this pass.
     bindings: BTreeMap<ObjectKey, Binding>,
-    /// The pods scheduled in this pass, with the indexes of their nodes.
+    /// The pods scheduled in this pass and those that wait for a nominated node, with the indexes of their nodes.
     assumed: Vec<(&'a Cached, usize)>,
     placed: Vec<Step>,
     unschedulable: Vec<Step>,
+    preemptions: Preemptions<'a>,
+    /// The nodes that pods were nominated for before this pass.
+    nominated_nodes: BTreeSet<&'a str>,
+    /// When to run again even without a change.
+    wake: Option<Timestamp>,
+}
+
+/// What the pods of one scheduling class share.
+struct Group<'a> {
+    first: PodRef<'a>,
+    priority: i64,
+    claims: Claims<'a>,
+    pod_rules: PodRules,
+    network: Option<api::network::Network>,
+    /// The nodes that accept the pods regardless of other pods, each with its soft taints and preference weight.
+    feasible: Vec<(usize, i64, i64)>,
+    /// The number of related pods on each node.
+    spread: BTreeMap<String, i64>,
 }
 
 /// Schedules the pods that fit, one step for each, and marks the others unschedulable.
 pub fn run(cx: &Context<'_>) -> Vec<Step> {
-    let mut groups: Vec<Vec<PodRef<'_>>> = cx.cache.unscheduled().collect();
+    let mut groups: Vec<(i64, Vec<PodRef<'_>>)> =
+        cx.cache.unscheduled().filter_map(|pods| Some((priority::of(cx, pods.first()?.1), pods))).collect();
+    let awaited = cx.cache.awaited_priority();
+    groups.retain(|(priority, _)| Some(*priority) >= awaited);
     if groups.is_empty() {
         return Vec::new();
     }
-    // Small groups are scheduled first.
-    groups.sort_by_key(Vec::len);
+    // Within a priority, small groups are scheduled first.
+    groups.sort_by_key(|(priority, pods)| (Reverse(*priority), pods.len()));
     let mut pass = Pass::new(cx);
-    for pods in groups {
-        pass.split_by_labels(pods).iter().for_each(|pods| pass.place_group(pods));
+    pass.nominated_nodes = groups.iter().map(|(_, pods)| pods[0].2.nominated_node.as_str()).collect();
+    for equals in groups.chunk_by_mut(|a, b| a.0 == b.0) {
+        let (nominees, others): (Vec<_>, Vec<_>) = equals
+            .iter_mut()
+            .map(|(_, pods)| std::mem::take(pods))
+            .partition(|pods| !pods[0].2.nominated_node.is_empty());
+        pass.place_nominees(&nominees.concat());
+        for pods in others {
+            pass.split_by_labels(pods).iter().for_each(|pods| pass.place_group(pods));
+        }
     }
-    let later = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok();
-    let wake = later.filter(|_| pass.unschedulable.len() >= MAX_UNSCHEDULABLE);
+    let has_more = pass.unschedulable.len() >= MAX_UNSCHEDULABLE || !pass.preemptions.steps.is_empty();
+    let later = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok().filter(|_| has_more);
+    let wake = later.into_iter().chain(pass.wake).min();
     let rest = Step { requeue: pass.placed.len() >= MAX_PLACED, wake, ..Step::default() };
-    pass.placed.into_iter().chain(pass.unschedulable).chain([rest]).collect()
+    pass.placed.into_iter().chain(pass.preemptions.steps).chain(pass.unschedulable).chain([rest]).collect()
+}
+
+impl<'a> Group<'a> {
+    /// Fails with the reason why the pod's claims rule out every node.
+    fn read(pass: &Pass<'a>, first: PodRef<'a>) -> Result<Group<'a>, String> {
+        let (pod, info) = (&first.1.object, first.2);
+        let claims = Claims::read(pass, &first)?;
+        let active = |(node, count): (&str, Count)| (node.to_string(), count.active);
+        let mut spread: BTreeMap<String, i64> = pass.cx.cache.counts(&info.group).map(active).collect();
+        // Pods of the same group may have been scheduled earlier in this pass.
+        for (cached, index) in &pass.assumed {
+            if cached.pod.as_ref().is_some_and(|pod| pod.group == info.group) {
+                *spread.entry(pass.nodes[*index].name.to_string()).or_default() += 1;
+            }
+        }
+        let candidates = match pinned_node(pod) {
+            None => 0..pass.nodes.len(),
+            Some(name) => pass.by_name.get(name).map_or(0..0, |index| *index..index + 1),
+        };
+        let feasible = candidates
+            .map(|index| (index, &pass.nodes[index]))
+            .filter(|(_, node)| {
+                node.rejection_reason(pod).is_none() && claims.rejection_reason(node).is_none()
+            })
+            .map(|(index, node)| (index, node.soft_taints(pod), node.preferred(pod)))
+            .collect();
+        let (pod_rules, network) = (PodRules::read(pass, pod, info), addresses::network_of(pass.cx, pod));
+        Ok(Group {
+            first,
+            priority: priority::of(pass.cx, first.1),
+            claims,
+            pod_rules,
+            network,
+            feasible,
+            spread,
+        })
+    }
+
+    /// Counts one of the pods on a node.
+    fn add(&mut self, node: &NodeInfo<'_>) {
+        *self.spread.entry(node.name.to_string()).or_default() += 1;
+        self.pod_rules.add(node);
+    }
 }
 
 impl<'a> Pass<'a> {
@@ -85,6 +166,9 @@ impl<'a> Pass<'a> {
             assumed: Vec::new(),
             placed: Vec::new(),
             unschedulable: Vec::new(),
+            preemptions: Preemptions::default(),
+            nominated_nodes: BTreeSet::new(),
+            wake: None,
         };
         for (text, nodes) in cx.cache.affinity_counts() {
             pass.placed_rules.insert(text, PlacedRules::new(text, nodes.clone()));
@@ -129,10 +213,15 @@ impl<'a> Pass<'a> {
         groups.into_values().collect()
     }
 
+    /// Whether the remaining pods must wait for the next pass.
+    fn is_full(&self) -> bool {
+        self.placed.len() >= MAX_PLACED || self.preemptions.steps.len() >= MAX_PREEMPTIONS
+    }
+
     fn place_group(&mut self, pods: &[PodRef<'a>]) {
-        let Some(pending @ (_, first, info)) = pods.first() else { return };
-        let claims = match Claims::read(self, pending) {
-            Ok(claims) => claims,
+        let Some(first) = pods.first().filter(|_| !self.is_full()) else { return };
+        let mut group = match Group::read(self, *first) {
+            Ok(group) => group,
             Err(message) => {
                 return self.mark_unschedulable(
                     pods,
@@ -140,60 +229,62 @@ impl<'a> Pass<'a> {
                 );
             }
         };
-        let active = |(node, count): (&str, Count)| (node.to_string(), count.active);
-        let mut spread: BTreeMap<String, i64> = self.cx.cache.counts(&info.group).map(active).collect();
-        // Pods of the same group may have been scheduled earlier in this pass.
-        for (cached, index) in &self.assumed {
-            if cached.pod.as_ref().is_some_and(|pod| pod.group == info.group) {
-                *spread.entry(self.nodes[*index].name.to_string()).or_default() += 1;
+        let mut rest = pods;
+        loop {
+            // A nomination can allow further placements, as under a spread constraint.
+            rest = &rest[self.place(rest, &mut group)..];
+            let Some(next) = rest.first().filter(|_| !self.is_full()) else { return };
+            let may_preempt = self.may_preempt(&group);
+            if !may_preempt || !self.preempt(*next, &mut group) {
+                let mut message = self.unschedulable_message(next, &group.claims, &group.pod_rules);
+                if may_preempt {
+                    message.push_str(" Preempting pods of lower priority would not help.");
+                }
+                return self.mark_unschedulable(rest, &message);
             }
+            rest = &rest[1..];
         }
-        let mut pod_rules = PodRules::read(self, &first.object, info);
-        let candidates = match pinned_node(&first.object) {
-            None => 0..self.nodes.len(),
-            Some(name) => self.by_name.get(name).map_or(0..0, |index| *index..index + 1),
+    }
+
+    /// Schedules pods until one does not fit. Returns their number.
+    fn place(&mut self, pods: &[PodRef<'a>], group: &mut Group<'a>) -> usize {
+        let score = |pass: &Self, group: &Group<'a>, node| {
+            pass.score_inputs(node, group.first.2, group.network.as_ref(), &group.pod_rules, &group.spread)
         };
-        let feasible: Vec<(usize, i64, i64)> = candidates
-            .filter(|index| self.nodes[*index].rejection_reason(&first.object).is_none())
-            .filter(|index| claims.rejection_reason(&self.nodes[*index]).is_none())
-            .map(|index| {
-                (
-                    index,
-                    self.nodes[index].soft_taints(&first.object),
-                    self.nodes[index].preferred(&first.object),
-                )
-            })
-            .collect();
-        let network = addresses::network_of(self.cx, &first.object);
         let mut inputs: Vec<Option<ScoreInputs>> = Vec::new();
-        for (position, (key, cached, pod)) in pods.iter().enumerate() {
-            if self.placed.len() >= MAX_PLACED {
-                return;
-            }
+        for (position, pod) in pods.iter().enumerate() {
             // With affinity rules, each placement can change the score of every node.
-            if position == 0 || !pod_rules.is_empty() {
-                inputs = feasible
-                    .iter()
-                    .map(|node| self.score_inputs(*node, pod, network.as_ref(), &pod_rules, &spread))
-                    .collect();
+            if position == 0 || !group.pod_rules.is_empty() {
+                inputs = group.feasible.iter().map(|node| score(self, group, *node)).collect();
             }
-            let Some(best) = score::best(&inputs) else {
-                let message = self.unschedulable_message(&pods[position], &claims, &pod_rules);
-                return self.mark_unschedulable(&pods[position..], &message);
-            };
-            let index = feasible[best].0;
-            self.loads[index].add(pod);
-            *spread.entry(self.nodes[index].name.to_string()).or_default() += 1;
-            pod_rules.add(&self.nodes[index]);
-            let step = self.assign(key, cached, index, &claims);
+            let Some(best) = score::best(&inputs).filter(|_| !self.is_full()) else { return position };
+            let index = group.feasible[best].0;
+            let step = self.assign(pod.0, pod.1, index, &group.claims);
             self.placed.push(step);
-            self.assumed.push((cached, index));
-            inputs[best] = self.score_inputs(feasible[best], pod, network.as_ref(), &pod_rules, &spread);
-            if let Some(text) = &pod.affinity_rules {
-                let rules =
-                    self.placed_rules.entry(text).or_insert_with(|| PlacedRules::new(text, BTreeMap::new()));
-                rules.add(self.nodes[index].name);
-            }
+            self.assume(*pod, index);
+            group.add(&self.nodes[index]);
+            inputs[best] = score(self, group, group.feasible[best]);
+        }
+        pods.len()
+    }
+
+    /// Counts a pod on a node for the rest of the pass.
+    fn assume(&mut self, (_, cached, pod): PodRef<'a>, index: usize) {
+        self.loads[index].add(pod);
+        self.assumed.push((cached, index));
+        if let Some(text) = &pod.affinity_rules {
+            let rules =
+                self.placed_rules.entry(text).or_insert_with(|| PlacedRules::new(text, BTreeMap::new()));
+            rules.add(self.nodes[index].name);
+        }
+    }
+
+    /// Reverts [`Pass::assume`].
+    fn forget(&mut self, (_, cached, pod): PodRef<'a>, index: usize) {
+        self.loads[index].subtract(pod);
+        self.assumed.retain(|(other, _)| !std::ptr::eq(*other, cached));
+        if let Some(rules) = pod.affinity_rules.as_deref().and_then(|text| self.placed_rules.get_mut(text)) {
+            rules.remove(self.nodes[index].name);
         }
     }
 
@@ -232,6 +323,7 @@ impl<'a> Pass<'a> {
     fn assign(&mut self, key: &ObjectKey, cached: &Cached, index: usize, claims: &Claims<'_>) -> Step {
         let (node, mut placed) = (&self.nodes[index], cached.object.clone());
         Pod::edit(&mut placed).spec().node_name().set(node.name);
+        Pod::edit(&mut placed).status().nominated_node_name().remove();
         let condition = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
         conditions::set(&mut placed, &condition, &self.cx.time());
         let mut step = Step::default();
@@ -245,13 +337,15 @@ impl<'a> Pass<'a> {
         step
     }
 
-    /// Marks pods as unschedulable, unless they already have this message.
+    /// Marks pods as unschedulable and ends their nominations, unless they already have this message.
     fn mark_unschedulable(&mut self, pods: &[PodRef<'_>], message: &str) {
         let condition = Condition { name: "PodScheduled", status: False, reason: "Unschedulable", message };
-        let outdated =
-            pods.iter().filter(|(_, cached, _)| !conditions::is_current(&cached.object, &condition));
+        let outdated = pods.iter().filter(|(_, cached, pod)| {
+            !pod.nominated_node.is_empty() || !conditions::is_current(&cached.object, &condition)
+        });
         for (key, cached, _) in outdated.take(MAX_UNSCHEDULABLE.saturating_sub(self.unschedulable.len())) {
             let mut pending = cached.object.clone();
+            Pod::edit(&mut pending).status().nominated_node_name().remove();
             conditions::set(&mut pending, &condition, &self.cx.time());
             let mut step = Step::default();
             step.warn((cached.kind, &cached.object), "FailedScheduling", message.into());

@@ -95,6 +95,7 @@ pub fn named_pod(
         let account = cx.cached(&ObjectKey::new(ServiceAccount::KIND, owner.object.namespace(), name));
         service_accounts::admit(&mut new.object, account.map(|cached| &cached.object), cx.random.next());
     }
+    super::priority::admit(cx, &mut new.object);
     let status = first_status::of_pod(&new.object);
     Pod::edit(&mut new.object).status().set_json(status);
     new

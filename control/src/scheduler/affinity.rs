@@ -11,6 +11,7 @@ use api::typed::{InclusionPolicy, Pod, PodAffinityTerm, TopologySpreadConstraint
 use super::Pass;
 use super::filter::NodeInfo;
 use super::terms::{self, Constraint, Term};
+use crate::cache::{Cache, Cached};
 use crate::pod::PodInfo;
 
 /// Affinity rules of scheduled pods, which also constrain new pods, and the number of such pods on each node.
@@ -28,20 +29,26 @@ impl PlacedRules {
     pub fn add(&mut self, node: &str) {
         *self.nodes.entry(node.to_string()).or_default() += 1;
     }
+
+    pub fn remove(&mut self, node: &str) {
+        *self.nodes.entry(node.to_string()).or_default() -= 1;
+    }
 }
 
 /// A rule, with the number of pods that it selects in each topology domain.
+#[derive(Clone)]
 struct Rule {
     kind: Constraint,
-    key: String,
+    term: Term,
     counts: BTreeMap<String, i64>,
     /// It also selects the pods being scheduled.
     selects_self: bool,
-    /// It belongs to a pod that is already scheduled.
-    is_from_existing_pod: bool,
+    /// The text of the scheduled pods' rules, if it is one of them.
+    placed_text: Option<String>,
 }
 
 /// The rules that apply to one group of equivalent pods.
+#[derive(Clone)]
 pub struct PodRules(Vec<Rule>);
 
 impl PodRules {
@@ -52,12 +59,12 @@ impl PodRules {
             rules.extend(own_rules(pass, pod));
         }
         let cache = pass.cx.cache;
-        for placed in pass.placed_rules.values() {
+        for (text, placed) in &pass.placed_rules {
             for term in placed.terms.iter().filter(|term| term.selects(cache, pod)) {
                 let kind =
                     if term.kind == Constraint::Affinity { Constraint::Preference(1) } else { term.kind };
                 let mut rule = Rule::new(term, false);
-                (rule.kind, rule.is_from_existing_pod) = (kind, true);
+                (rule.kind, rule.placed_text) = (kind, Some((*text).to_string()));
                 placed.nodes.iter().for_each(|(node, count)| rule.add(pass.node(node), *count));
                 rules.push(rule);
             }
@@ -72,6 +79,30 @@ impl PodRules {
     /// Counts a newly scheduled pod of the group.
     pub fn add(&mut self, node: &NodeInfo<'_>) {
         self.0.iter_mut().filter(|rule| rule.selects_self).for_each(|rule| rule.add(Some(node), 1));
+    }
+
+    /// Changes how often the required rules count a pod that is on this node.
+    pub fn count(&mut self, cache: &Cache, other: &Cached, node: &NodeInfo<'_>, change: i64) {
+        let is_required = self.requires(cache, &other.object);
+        let other_rules = other.pod.as_ref().and_then(|pod| pod.affinity_rules.as_ref());
+        for rule in &mut self.0 {
+            let is_counted = match (rule.kind, &rule.placed_text) {
+                (Constraint::AntiAffinity, Some(text)) => other_rules == Some(text),
+                (Constraint::AntiAffinity, None) => rule.term.selects(cache, &other.object),
+                (Constraint::Affinity, _) => is_required,
+                (Constraint::HardSpread { .. }, _) => {
+                    !other.object.is_deleting() && rule.term.selects(cache, &other.object)
+                }
+                (Constraint::Preference(_) | Constraint::SoftSpread { .. }, _) => false,
+            };
+            rule.add(Some(node).filter(|_| is_counted), change);
+        }
+    }
+
+    /// Whether another pod satisfies the group's required affinity.
+    pub fn requires(&self, cache: &Cache, other: &Object) -> bool {
+        let mut rules = self.0.iter().filter(|rule| rule.kind == Constraint::Affinity).peekable();
+        rules.peek().is_some() && rules.all(|rule| rule.term.selects(cache, other))
     }
 
     /// Why the next pod cannot be scheduled on a node.
@@ -105,24 +136,18 @@ impl PodRules {
 
 impl Rule {
     fn new(term: &Term, selects_self: bool) -> Rule {
-        Rule {
-            kind: term.kind,
-            key: term.key.clone(),
-            counts: BTreeMap::new(),
-            selects_self,
-            is_from_existing_pod: false,
-        }
+        Rule { kind: term.kind, term: term.clone(), counts: BTreeMap::new(), selects_self, placed_text: None }
     }
 
     fn add(&mut self, node: Option<&NodeInfo<'_>>, count: i64) {
-        if let Some(domain) = node.and_then(|node| node.label(&self.key)) {
+        if let Some(domain) = node.and_then(|node| node.label(&self.term.key)) {
             *self.counts.entry(domain.to_string()).or_default() += count;
         }
     }
 
     /// The number of selected pods in the node's domain; `None` if the node has no domain.
     fn count(&self, node: &NodeInfo<'_>) -> Option<i64> {
-        let domain = node.label(&self.key)?;
+        let domain = node.label(&self.term.key)?;
         Some(self.counts.get(domain).copied().unwrap_or(0))
     }
 
@@ -131,13 +156,13 @@ impl Rule {
         match self.kind {
             Constraint::Preference(_) | Constraint::SoftSpread { .. } => None,
             Constraint::AntiAffinity if count.unwrap_or(0) == 0 => None,
-            Constraint::AntiAffinity if self.is_from_existing_pod => {
+            Constraint::AntiAffinity if self.placed_text.is_some() => {
                 Some("node(s) didn't satisfy existing pods anti-affinity rules")
             }
             Constraint::AntiAffinity => Some("node(s) didn't match pod anti-affinity rules"),
             Constraint::Affinity => {
                 // The first pod of a group with affinity to itself has no other pod to join.
-                let is_first = self.selects_self && self.counts.is_empty();
+                let is_first = self.selects_self && self.counts.values().all(|count| *count == 0);
                 let is_satisfied = count.is_some_and(|count| count > 0 || is_first);
                 (!is_satisfied).then_some("node(s) didn't match pod affinity rules")
             }

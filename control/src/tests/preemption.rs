@@ -1,0 +1,209 @@
+//! Tests the choice of victims, and nominations.
+
+use api::Object;
+use api::typed::Pod;
+use serde_json::{Value, json};
+
+use super::fixture::Fixture;
+use super::priorities::{class, pods, scheduled, workload};
+use crate::conditions;
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+/// A pod without a controller, labelled with its name.
+fn pod(name: &str, node: &str, priority: i64, cpu: i64) -> Value {
+    let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu.to_string()}}});
+    json!({
+        "metadata": {"name": name, "labels": {"app": name}},
+        "spec": {"nodeName": node, "priority": priority, "containers": [container]},
+    })
+}
+
+fn with(mut pod: Value, field: &str, value: Value) -> Value {
+    pod["spec"][field] = value;
+    pod
+}
+
+fn rule(kind: &str, app: &str) -> Value {
+    let term =
+        json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app}}});
+    json!({kind: {REQUIRED: [term]}})
+}
+
+/// Nodes with 4 CPUs each, which run these pods.
+fn running(nodes: &[&str], pods: &[Value]) -> Fixture {
+    let mut fixture = Fixture::new(nodes);
+    pods.iter().for_each(|pod| drop(fixture.create("Pod", pod.clone())));
+    fixture.converge();
+    fixture
+}
+
+/// Adds a pod, and returns the names of the terminating pods.
+fn add(fixture: &mut Fixture, pod: Value) -> String {
+    fixture.create("Pod", pod);
+    fixture.settle();
+    victims(fixture)
+}
+
+fn victims(fixture: &Fixture) -> String {
+    let pods = fixture.list("Pod");
+    pods.iter().filter(|pod| pod.is_deleting()).map(Object::name).collect::<Vec<_>>().join(" ")
+}
+
+/// The pod's node and nominated node.
+fn nodes_of(fixture: &Fixture, name: &str) -> [String; 2] {
+    let pod = fixture.get("Pod", name).unwrap();
+    [Pod::of(&pod).spec().node_name(), Pod::of(&pod).status().nominated_node_name()].map(String::from)
+}
+
+#[test]
+fn the_victims_are_the_least_important_and_the_fewest() {
+    for (existing, cpu, expected) in [
+        (vec![pod("x", "a", 2, 2), pod("y", "a", 1, 2), pod("z", "b", 3, 4)], 2, "y"),
+        (vec![pod("x", "a", 1, 2), pod("y", "a", 1, 2), pod("z", "b", 2, 4)], 4, "x y"),
+        (vec![pod("x", "a", 1, 2), pod("y", "a", 1, 2), pod("z", "b", 1, 4)], 4, "z"),
+        (vec![pod("w", "a", 1, 1), pod("x", "a", 1, 2), pod("y", "a", 1, 1), pod("z", "b", 9, 4)], 2, "x"),
+        (vec![pod("x", "a", 1, 1), pod("y", "a", 2, 3), pod("z", "b", 9, 4)], 3, "y"),
+        (vec![pod("x", "a", 1, 2), pod("y", "a", 5, 2), pod("z", "b", 9, 4)], 3, ""),
+    ] {
+        let mut fixture = running(&["a", "b"], &existing);
+        assert_eq!(add(&mut fixture, pod("new", "", 5, cpu)), expected, "{existing:?}");
+    }
+}
+
+#[test]
+fn a_nomination_holds_the_room_across_a_leader_change() {
+    let mut fixture = running(&["a"], &[pod("x", "a", 1, 2), pod("y", "a", 1, 2)]);
+    assert_eq!(add(&mut fixture, pod("new", "", 5, 4)), "x y");
+    let victim = fixture.get("Pod", "x").unwrap();
+    assert_eq!(victim.meta().deletion_grace_period_seconds(), Some(30));
+    assert_eq!(conditions::get(&victim, "DisruptionTarget").unwrap().reason(), "PreemptionByScheduler");
+    fixture.remove(&victim);
+    fixture.create("Pod", pod("low", "", 1, 1));
+    fixture.create("Pod", pod("equal", "", 5, 1));
+    fixture.new_leader();
+    fixture.advance(20);
+    assert_eq!(["new", "low", "equal"].map(|name| nodes_of(&fixture, name)), [["", "a"], ["", ""], ["", ""]]);
+    fixture.converge();
+    assert_eq!((nodes_of(&fixture, "new") == ["a", ""], fixture.event_count("Preempted")), (true, 2));
+}
+
+#[test]
+fn a_nomination_ends_when_its_pod_is_deleted_or_its_node_dies() {
+    let mut fixture = running(&["a"], &[pod("x", "a", 1, 2)]);
+    add(&mut fixture, pod("new", "", 5, 4));
+    add(&mut fixture, pod("low", "", 1, 1));
+    fixture.delete("Pod", "new", None);
+    fixture.settle();
+    assert_eq!(nodes_of(&fixture, "low"), ["a", ""]);
+    add(&mut fixture, pod("next", "", 5, 3));
+    assert_eq!((nodes_of(&fixture, "next") == ["", "a"], fixture.event_count("Preempted")), (true, 1));
+    fixture.kill_node("a");
+    assert_eq!(add(&mut fixture, pod("last", "", 9, 4)), "", "an unreachable node has no victims");
+    assert_eq!(nodes_of(&fixture, "next"), ["", ""]);
+}
+
+#[test]
+fn other_victims_are_chosen_only_when_the_first_are_stuck() {
+    let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 2, 4)]);
+    add(&mut fixture, pod("new", "", 5, 4));
+    fixture.advance(59);
+    assert_eq!(victims(&fixture), "x");
+    fixture.advance(2);
+    assert_eq!(nodes_of(&fixture, "new"), ["", "b"]);
+}
+
+#[test]
+fn a_budget_is_violated_only_if_there_is_no_other_way() {
+    let mut existing = [pod("w", "a", 1, 2), pod("x", "a", 2, 2), pod("y", "b", 1, 2), pod("z", "b", 9, 2)];
+    existing[2]["metadata"]["labels"]["app"] = json!("w");
+    let mut fixture = running(&["a", "b"], &existing);
+    let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "w"}}});
+    fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
+    fixture.create("Pod", pod("first", "", 5, 2));
+    let both = add(&mut fixture, pod("second", "", 5, 2));
+    assert!(both == "w x" || both == "x y", "{both}");
+    assert_eq!(add(&mut fixture, pod("third", "", 5, 2)), "w x y");
+}
+
+#[test]
+fn host_ports_and_anti_affinity_are_resolved_and_affinity_is_kept() {
+    let listening = |mut pod: Value| {
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
+        pod
+    };
+    let (x, new) = (pod("x", "a", 2, 1), pod("new", "", 5, 1));
+    for (x, new) in [
+        (listening(x.clone()), listening(new.clone())),
+        (x.clone(), with(new.clone(), "affinity", rule("podAntiAffinity", "x"))),
+        (with(x.clone(), "affinity", rule("podAntiAffinity", "new")), new),
+        (x, with(pod("new", "", 5, 3), "affinity", rule("podAffinity", "y"))),
+    ] {
+        let mut fixture = running(&["a"], &[x, pod("y", "a", 1, 1)]);
+        assert_eq!(add(&mut fixture, new), "x");
+        assert_eq!(nodes_of(&fixture, "new"), ["", "a"]);
+        fixture.converge();
+        assert_eq!(nodes_of(&fixture, "new"), ["a", ""]);
+    }
+}
+
+#[test]
+fn containers_and_pods_that_would_return_are_never_victims() {
+    let container = |mut pod: Value| {
+        pod["metadata"]["annotations"] = json!({api::containers::CONTAINER: "true"});
+        pod
+    };
+    let mut fixture = running(&["a", "b"], &[container(pod("x", "a", 1, 4))]);
+    let mut fixed = workload("fixed", 1, 1, "4");
+    fixed["spec"]["template"]["spec"]["nodeName"] = json!("b");
+    fixture.create("Deployment", fixed);
+    fixture.converge();
+    assert_eq!(add(&mut fixture, pod("new", "", 5, 1)), "");
+    let waiting = fixture.get("Pod", "new").unwrap();
+    assert!(conditions::get(&waiting, "PodScheduled").unwrap().message().ends_with("would not help."));
+
+    let mut fixture = running(&["a"], &[pod("x", "a", 1, 4)]);
+    assert_eq!(add(&mut fixture, container(pod("run", "", 5, 1))), "");
+    assert_eq!(add(&mut fixture, with(pod("never", "", 5, 1), "preemptionPolicy", json!("Never"))), "");
+}
+
+#[test]
+fn a_daemon_pod_preempts_on_its_own_node_and_is_spared_among_equals() {
+    let mut fixture = Fixture::new(&["a", "b"]);
+    [1, 5].into_iter().for_each(|value| class(&mut fixture, value, "PreemptLowerPriority"));
+    fixture.create("DaemonSet", workload("logs", 0, 1, "2"));
+    fixture.create("Deployment", workload("batch", 2, 1, "2"));
+    fixture.converge();
+    fixture.create("DaemonSet", workload("network", 0, 5, "2"));
+    fixture.converge();
+    assert_eq!(["network", "logs", "batch"].map(|app| scheduled(&fixture, app)), [2, 2, 0]);
+}
+
+#[test]
+fn a_fenced_victim_is_replaced_only_after_it_has_stopped() {
+    let mut fixture = Fixture::new(&["a"]);
+    let mut set = workload("db", 1, 1, "4");
+    set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(0);
+    fixture.create("StatefulSet", set);
+    fixture.converge();
+    assert_eq!(add(&mut fixture, pod("new", "", 5, 1)), "db-0");
+    assert!(!crate::fencing::is_force_deleted(&fixture.get("Pod", "db-0").unwrap()));
+    assert!(pods(&fixture, "db").is_empty());
+}
+
+#[test]
+fn nominations_under_a_spread_constraint_are_stable() {
+    let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 1, 4)]);
+    class(&mut fixture, 5, "PreemptLowerPriority");
+    let mut web = workload("web", 5, 5, "1");
+    web["spec"]["template"]["spec"]["topologySpreadConstraints"] = json!([{
+        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"app": "web"}},
+    }]);
+    fixture.create("Deployment", web);
+    fixture.advance(5);
+    assert_eq!(fixture.event_count("Nominated"), 5);
+    fixture.converge();
+    assert_eq!(fixture.spread().into_values().max(), Some(3));
+    assert_eq!(scheduled(&fixture, "web"), 5);
+}

@@ -159,10 +159,8 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     for label in join::ARCHITECTURE_LABELS {
         new.set_label(label, api::ARCHITECTURE);
     }
-    let capacity = capacity(&cluster.config);
+    set_capacity(&mut new, capacity(&cluster.config));
     let mut edit = Node::edit(&mut new);
-    edit.status().capacity().set_json(capacity.clone());
-    edit.status().allocatable().set_json(capacity);
     // Prometheus scrapes a node at this port.
     edit.status().daemon_endpoints().kubelet_endpoint().port().set(cluster.identity.member.api_port.into());
     edit.status().node_info().set_json(info(cluster.config.commit));
@@ -330,6 +328,17 @@ pub fn memory_bytes() -> i64 {
 
 pub fn cpus() -> i64 {
     std::thread::available_parallelism().map_or(1, |count| count.get() as i64)
+}
+
+/// Resources that the node does not measure are an administrator's, and stay. All capacity is allocatable.
+fn set_capacity(node: &mut Object, mut capacity: Value) {
+    for (name, amount) in Node::of(node).status().capacity().iter() {
+        if !matches!(name, "cpu" | "memory" | "pods" | "ephemeral-storage") {
+            capacity[name] = amount.into();
+        }
+    }
+    Node::edit(node).status().capacity().set_json(capacity.clone());
+    Node::edit(node).status().allocatable().set_json(capacity);
 }
 
 fn capacity(config: &crate::config::Config) -> Value {

@@ -13,6 +13,7 @@ pub(crate) mod list;
 pub(crate) mod namespace;
 pub(crate) mod network;
 mod pod;
+mod priority;
 mod rules;
 pub(crate) mod sealed;
 mod secret;

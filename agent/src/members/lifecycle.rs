@@ -22,6 +22,15 @@ pub enum Stage {
     Up,
     /// The cluster is being notified.
     Leaving,
+    /// Like `Ending`, except for critical pods, which the others may need while they stop.
+    EndingOrdinary,
     /// Running pods are being stopped, and no new ones start.
     Ending,
+}
+
+impl Stage {
+    /// Whether the pod must stop at this stage.
+    pub fn stops(self, pod: &api::Object) -> bool {
+        self == Stage::Ending || (self == Stage::EndingOrdinary && !api::priority::is_critical(pod))
+    }
 }

@@ -1,8 +1,9 @@
 //! Graceful node shutdown: notifies the cluster, has replaceable pods recreated elsewhere, and stops all pods
-//! within their grace periods.
+//! within their grace periods, critical pods last.
 //!
 //! The other pods start again after the next boot. Stopping only the agent must not affect any pod.
 
+use std::cmp::Reverse;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use api::kinds::Kind;
 use api::typed::{Node, Pod};
-use api::{Object, keys};
+use api::{Object, keys, priority};
 use raft_store::View;
 use runtime::Runtime;
 use runtime::state::ContainerStatus;
@@ -54,25 +55,26 @@ async fn end_pods(host: &PodHost) {
     let cluster = &host.cluster;
     let view = cluster.store.view();
     let all = list(&view, Pod::KIND);
-    let own: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
-    let grace = own
-        .iter()
-        .map(|pod| Pod::of(pod).spec().termination_grace_period_seconds().unwrap_or(0))
-        .max()
-        .unwrap_or(0);
-    extend_stop_timeout(Duration::from_secs(u64::try_from(grace).unwrap_or(0)) + 4 * NOTIFY_TIMEOUT);
-    info!(pods = own.len(), grace_s = grace, "the node is shutting down: stopping its pods");
+    let mut own: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
+    // The pod that is deleted first is replaced first.
+    own.sort_by_key(|pod| Reverse(Pod::of(pod).spec().priority().unwrap_or(0)));
+    let (critical, ordinary): (Vec<&Object>, Vec<&Object>) =
+        own.iter().partition(|pod| priority::is_critical(pod));
+    let grace = longest_grace(&ordinary).saturating_add(longest_grace(&critical));
+    extend_stop_timeout(grace.saturating_add(6 * NOTIFY_TIMEOUT));
+    info!(pods = own.len(), grace_s = grace.as_secs(), "the node is shutting down: stopping its pods");
     host.lifecycle.shutdown.send_replace(Stage::Leaving);
     let has_others =
         list(&view, Node::KIND).iter().any(|node| node.name() != cluster.name() && takes_pods(node));
-    let replaced = own.into_iter().filter(|pod| has_others && is_replaced(pod));
-    if tokio::time::timeout(NOTIFY_TIMEOUT, notify(cluster, &host.objects, replaced)).await.is_err() {
-        warn!("timed out notifying the cluster of the shutdown");
+    hand_over(host, &ordinary, has_others).await;
+    if !critical.is_empty() {
+        host.lifecycle.shutdown.send_replace(Stage::EndingOrdinary);
+        let limit = longest_grace(&ordinary).saturating_add(NOTIFY_TIMEOUT);
+        let _ = tokio::time::timeout(limit, until_stopped(&host.runtime, &critical)).await;
+        hand_over(host, &critical, has_others).await;
     }
     host.lifecycle.shutdown.send_replace(Stage::Ending);
-    while is_busy(&host.runtime).await {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    until_stopped(&host.runtime, &[]).await;
     let _ = tokio::time::timeout(
         NOTIFY_TIMEOUT,
         until(&cluster.store, Pod::KIND, |view| {
@@ -81,6 +83,19 @@ async fn end_pods(host: &PodHost) {
     )
     .await;
     info!("all pods on this node have stopped");
+}
+
+fn longest_grace(pods: &[&Object]) -> Duration {
+    let seconds = pods.iter().filter_map(|pod| Pod::of(pod).spec().termination_grace_period_seconds()).max();
+    Duration::from_secs(u64::try_from(seconds.unwrap_or(0)).unwrap_or(0))
+}
+
+async fn hand_over(host: &PodHost, pods: &[&Object], has_others: bool) {
+    let replaced: Vec<&Object> = pods.iter().copied().filter(|pod| has_others && is_replaced(pod)).collect();
+    let notified = notify(&host.cluster, &host.objects, replaced.into_iter());
+    if tokio::time::timeout(NOTIFY_TIMEOUT, notified).await.is_err() {
+        warn!("timed out notifying the cluster of the shutdown");
+    }
 }
 
 /// First stops new traffic and pods from coming here, then marks the pods to be replaced elsewhere.
@@ -102,8 +117,15 @@ async fn until(store: &Store, kind: &Kind, holds: impl Fn(&View) -> bool) {
     let _ = store.subscribe().kinds(&[kind]).wait_for(holds).await;
 }
 
-async fn is_busy(runtime: &Runtime) -> bool {
-    let states = runtime.pods().await;
+async fn until_stopped(runtime: &Runtime, except: &[&Object]) {
+    while is_busy(runtime, except).await {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn is_busy(runtime: &Runtime, except: &[&Object]) -> bool {
+    let mut states = runtime.pods().await;
+    states.retain(|state| except.iter().all(|pod| pod.uid() != state.spec.uid.as_str()));
     let mut containers = states.iter().flat_map(|state| &state.containers);
     containers.any(|container| matches!(container.status, ContainerStatus::Running(_)))
 }

@@ -13,6 +13,7 @@ pub(crate) mod pod_task;
 mod pressure;
 pub(crate) mod probes;
 pub(crate) mod probing;
+mod readiness_gates;
 mod references;
 mod replaced;
 mod shared;

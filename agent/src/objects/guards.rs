@@ -7,6 +7,7 @@ mod images;
 mod ingresses;
 mod networks;
 pub(crate) mod pod_security;
+mod priority;
 
 use std::sync::Arc;
 
@@ -58,6 +59,7 @@ impl Objects {
     ) -> Result<TransactionBuilder, ApiError> {
         let Some(caller) = &self.caller else { return Ok(plan) };
         pod_security::check(caller, write)?;
+        priority::warn(caller, write);
         // A creation compares its namespace anyway.
         if write.old.is_some() && (write.templates().is_some() || write.kind == Service::KIND) {
             let key = keys::object(namespace::kind(), "", write.new.namespace());
@@ -69,6 +71,7 @@ impl Objects {
         super::token_secrets::guard(caller, write.old, write.new)?;
         check_escalation(caller, write)?;
         networks::check(caller, write)?;
+        priority::check(caller, write)?;
         self.check_images(caller, write).await?;
         ingresses::check(caller, write, plan)
     }

@@ -12,7 +12,7 @@ use raft_store::View;
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::{holds, namespace, network, pod, secret, service};
+use super::{holds, namespace, network, pod, priority, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -59,7 +59,7 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 19] = [
+static RULES: [Rules; 20] = [
     Rules {
         kind: typed::Ingress::ID,
         warnings: |object, namespace, view| {
@@ -105,9 +105,14 @@ static RULES: [Rules; 19] = [
         preserve: |old, new| {
             pod::keep_ephemeral_containers(old, new);
             api::service_accounts::preserve(old, new);
+            api::priority::preserve(old, new);
         },
         allocate: |old, new, view, random| match old {
-            None => Ok(pod::admit_account(holds::take(new, view), new, view, random())),
+            None => priority::admit_pod(
+                pod::admit_account(holds::take(new, view), new, view, random()),
+                new,
+                view,
+            ),
             Some(_) => Ok(TransactionBuilder::new()),
         },
         warnings: pod::missing_account,
@@ -160,6 +165,12 @@ static RULES: [Rules; 19] = [
         ..BASE
     },
     Rules { kind: typed::PodDisruptionBudget::ID, prepare: disruption_budget, ..BASE },
+    Rules {
+        kind: typed::PriorityClass::ID,
+        allocate: |old, new, view, _| priority::admit_class(old, new, view),
+        is_deletable: |name| api::priority::system_value(name).is_none(),
+        ..BASE
+    },
     BASE,
 ];
 

@@ -36,7 +36,6 @@ use super::{claims, spec};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::members::lifecycle::Stage;
 use crate::node::fabric::{self, FabricError};
 use crate::node::worker::PodHost;
 use crate::objects::Target;
@@ -181,7 +180,7 @@ impl PodTask {
             let mut facts = facts(pod.as_ref(), state.as_ref(), &self.streaks, now);
             facts.sandboxed &= self.attached;
             facts.attached = facts.sandboxed;
-            facts.shutdown = *self.host.lifecycle.shutdown.borrow() == Stage::Ending;
+            facts.shutdown = pod.as_ref().is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
             let deadline = pod.as_ref().and_then(plan::deadline);
             let exceeded = self.take_eviction(pod.as_ref()).await.map(|message| ("Evicted", message));
             let late =

@@ -21,8 +21,6 @@ use crate::store::{Store, decode_object};
 
 /// Longer than the disk monitor needs to delete unused images, which comes first.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Pods from this priority on are critical to the system and are never evicted.
-const CRITICAL: i64 = 2_000_000_000;
 /// Less disk usage, or growth between two checks, is ignored.
 const SIGNIFICANT: u64 = 1 << 20;
 
@@ -89,7 +87,7 @@ async fn candidates(
             used,
             requested: limits::storage_request(&pod),
             is_growing: earlier.is_some_and(|earlier| used >= earlier + SIGNIFICANT),
-            is_evictable: priority < CRITICAL && limits::is_evictable(&state, &pod),
+            is_evictable: !api::priority::is_critical(&pod) && limits::is_evictable(&state, &pod),
             keeps_files,
             is_leaving: pod.is_deleting() || plan::is_terminal(&pod) && !keeps_files,
             uid: state.spec.uid,

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::fields::{first_container, has_ended, is_sidecar, non_empty, reported};
 use super::plan::{init_policy, is_terminal, restarts};
 use super::probes::Probes;
+use super::readiness_gates;
 
 /// Why a container is not running. The status shows the variant's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -93,7 +94,7 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
     let mut status = json!({
         "phase": phase.as_str(), "hostIP": seen.host_ip, "hostIPs": [{"ip": seen.host_ip}],
         "startTime": duration::rfc3339(seen.now), "containerStatuses": main, "observedGeneration": pod.generation(),
-        "conditions": conditions(old, phase, initialized, ready, seen),
+        "conditions": conditions(pod, phase, initialized, ready, seen),
     });
     let mut edit = PodStatus::edit_json(&mut status);
     edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
@@ -268,12 +269,13 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
 }
 
 fn conditions(
-    old: PodStatus<'_>,
+    pod: &Object,
     phase: PodPhase<'_>,
     initialized: bool,
     ready: bool,
     seen: &Observed<'_>,
 ) -> Vec<Value> {
+    let old = Pod::of(pod).status();
     let why = match phase {
         PodPhase::Succeeded => "PodCompleted",
         PodPhase::Failed => "PodFailed",
@@ -292,6 +294,15 @@ fn conditions(
     list.extend(others.map(Value::from));
     if !old.conditions().any(|condition| condition.type_() == "PodScheduled") {
         list.push(condition(old, "PodScheduled", true, "", seen.now));
+    }
+    list.extend(readiness_gates::inherited(pod));
+    let unmet = readiness_gates::unmet(pod, &list).filter(|_| ready && initialized);
+    if let Some(own) = list.iter_mut().find(|found| PodCondition::new(found).type_() == "Ready") {
+        if let Some(message) = unmet {
+            *own = condition(old, "Ready", false, "ReadinessGatesNotReady", seen.now);
+            PodCondition::edit_json(own).message().set(&message);
+        }
+        readiness_gates::mark_applied(pod, own);
     }
     list
 }
@@ -454,6 +465,40 @@ mod tests {
         assert_eq!(stopped["state"]["waiting"]["reason"], "ContainerCreating");
         pod.0["status"]["containerStatuses"][0]["state"] = json!({"terminated": {"exitCode": 0}});
         assert!(!is_replaced(&pod, &state(Some("x"), exited(0))), "it had ended before");
+    }
+
+    /// Reports the running pod twice, and returns the status and reason of its Ready condition.
+    fn readiness(pod: &mut Object) -> String {
+        pod.0["status"] = seen_with(pod, Some(running()));
+        assert_eq!(seen_with(pod, Some(running())), pod.0["status"]);
+        let ready = Pod::of(pod).status().conditions().find(|found| found.type_() == "Ready").unwrap();
+        format!("{} {}", ready.status().as_str(), ready.reason())
+    }
+
+    #[test]
+    fn a_pod_is_ready_only_while_its_gates_are_true() {
+        let mut pod = pod("Always");
+        pod.0["spec"]["readinessGates"] = json!([{"conditionType": "a.test/b"}]);
+        let unmet = "False ReadinessGatesNotReady";
+        for (gate, expected) in
+            [(None, unmet), (Some("False"), unmet), (Some("True"), "True "), (None, unmet)]
+        {
+            Pod::edit(&mut pod).status().conditions().retain(|found| found.type_() != "a.test/b");
+            if let Some(status) = gate {
+                Pod::edit(&mut pod).status().conditions().push(json!({"type": "a.test/b", "status": status}));
+            }
+            assert_eq!(readiness(&mut pod), expected, "{gate:?}");
+        }
+    }
+
+    #[test]
+    fn a_pod_that_was_ready_before_gates_had_an_effect_stays_ready() {
+        let mut pod = pod("Always");
+        assert_eq!(readiness(&mut pod), "True ");
+        pod.0["spec"]["readinessGates"] = json!([{"conditionType": "a.test/b"}]);
+        assert_eq!(readiness(&mut pod), "True ");
+        pod.0["status"] = seen_with(&pod, Some(exited(1)));
+        assert_eq!(readiness(&mut pod), "True ", "also after a restart");
     }
 
     #[test]

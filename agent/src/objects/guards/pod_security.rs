@@ -112,7 +112,7 @@ fn existing_pods(view: &View, namespace: &Object) -> Vec<String> {
 }
 
 /// A write may be attempted several times, but each warning is sent once.
-fn warn(caller: &Caller, warnings: impl IntoIterator<Item = String>) {
+pub(super) fn warn(caller: &Caller, warnings: impl IntoIterator<Item = String>) {
     let mut notes = caller.notes();
     for warning in warnings {
         if !notes.warnings.contains(&warning) {

@@ -67,11 +67,10 @@ impl PodTask {
         if has_ended(pod) && status::shows_all_terminated(pod, containers) {
             return;
         }
-        let status = self.status(pod, state);
-        if *Pod::of(pod).status().json() == status {
+        if *Pod::of(pod).status().json() == self.status(pod, state) {
             return;
         }
-        if let Err(error) = self.write_status(pod, &status).await {
+        if let Err(error) = self.write_status(pod, state).await {
             warn!(pod = pod.name(), %error, "cannot write the pod's status; retrying on its next change");
             // The next pass retries the write.
             self.wake.notify_one();
@@ -105,8 +104,7 @@ impl PodTask {
         edit.status().reason().set(reason);
         edit.status().message().set(message);
         let state = self.host.runtime.pod(&self.uid).await;
-        let status = self.status(&ended, state.as_ref());
-        match self.write_status(pod, &status).await {
+        match self.write_status(&ended, state.as_ref()).await {
             Ok(()) => Report::warning(Pod::KIND, pod, reason, message).send_later(&self.cluster),
             Err(error) => warn!(pod = pod.name(), %error, "cannot write the pod's final status"),
         }
@@ -115,18 +113,22 @@ impl PodTask {
         let _ = tokio::time::timeout(Duration::from_secs(1), object.wait_for(is_reported)).await;
     }
 
-    async fn write_status(&self, pod: &Object, status: &Value) -> Result<(), ActError> {
+    /// Writes the status on top of the stored conditions, which others may have changed since `pod` was read.
+    async fn write_status(&self, pod: &Object, state: Option<&PodState>) -> Result<(), ActError> {
+        let mut pod = pod.clone();
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         for _ in 0..8 {
             let view = self.cluster.store.view();
             let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
             let mut current = decode_object(entry).map_err(failed)?.without_resource_version();
             // The status of a finished run must not overwrite that of a newer run.
-            let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(pod);
-            if is_other || Pod::of(&current).status().json() == status {
+            let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(&pod);
+            Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());
+            let status = self.status(&pod, state);
+            if is_other || *Pod::of(&current).status().json() == status {
                 return Ok(());
             }
-            Pod::edit(&mut current).status().set_json(status.clone());
+            Pod::edit(&mut current).status().set_json(status);
             let plan = TransactionBuilder::new()
                 .expect_revision(&key, entry.mod_revision().0)
                 .put(&key, current.to_vec());

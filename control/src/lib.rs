@@ -252,7 +252,7 @@ impl Control {
             self.work_queue.queue.insert(work.clone());
         }
         let is_blocked = self.pending_writes.conflicts_with(&step) || draft.recreates(&step);
-        priority::track_delay(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
+        queue::delays::track(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
         if step.writes.is_empty() && step.raw_deletes.is_empty() {
             return false;
         }

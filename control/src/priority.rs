@@ -9,7 +9,6 @@ use raft_store::version;
 
 use super::cache::{Cache, Cached};
 use super::key::ObjectKey;
-use super::queue::{Queue, Work};
 use super::step::{Context, Step};
 
 fn default_class(cache: &Cache) -> Option<&Object> {
@@ -66,25 +65,4 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 
 pub fn is_unresolved(pod: &Cached) -> bool {
     pod.pod.as_ref().is_some_and(|pod| pod.priority.is_none() && pod.is_active())
-}
-
-/// Records whether a controller's pods are late, because its step waits for a write in flight or was cut short. Pods
-/// of lower priority are not scheduled in the meantime: they would take the capacity that its pods need.
-pub fn track_delay(cache: &mut Cache, queue: &mut Queue, work: &Work, step: &Step, is_blocked: bool) {
-    let (Work::ReplicaSet(owner) | Work::StatefulSet(owner) | Work::DaemonSet(owner) | Work::Job(owner)) =
-        work
-    else {
-        return;
-    };
-    let writes = step.writes.iter().filter(|_| is_blocked || !step.has_capacity());
-    let priorities = writes.filter_map(|(key, write)| match (&write.object, cache.get(key)) {
-        (_, Some(old)) => old.pod.as_ref().filter(|pod| pod.is_active())?.priority,
-        (Some((kind, new)), None) if *kind == Pod::KIND => Pod::of(new).spec().priority(),
-        _ => None,
-    });
-    let (highest, before) = (priorities.max(), cache.awaited_priority());
-    cache.set_awaited(owner, highest);
-    if cache.awaited_priority() < before && cache.has_unscheduled() {
-        queue.insert(Work::Schedule);
-    }
 }

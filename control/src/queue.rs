@@ -1,5 +1,6 @@
 //! The work queue: uses the indexes to find the objects that must be reconciled after a change.
 
+pub mod delays;
 mod volumes;
 
 use std::collections::{BTreeSet, VecDeque};

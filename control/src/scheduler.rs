@@ -7,7 +7,7 @@
 mod addresses;
 mod affinity;
 mod claims;
-mod filter;
+pub mod filter;
 mod nominations;
 mod preemption;
 mod score;
@@ -30,7 +30,7 @@ use super::step::{Context, Step};
 use super::volumes::binding::Binding;
 use affinity::{PlacedRules, PodRules};
 use claims::Claims;
-pub use filter::{NodeInfo, pinned_node, tolerates};
+pub use filter::{NodeInfo, pinned_node};
 use preemption::Preemptions;
 use score::ScoreInputs;
 use terms::Term;

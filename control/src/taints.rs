@@ -13,7 +13,7 @@ use super::conditions::{self, Condition};
 use super::key::ObjectKey;
 use super::pod::Tolerance;
 use super::removal;
-use super::scheduler::tolerates;
+use super::scheduler::filter::tolerates;
 use super::step::{Context, Step};
 
 /// Whether the node has a `NoExecute` taint.

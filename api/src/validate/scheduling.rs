@@ -32,10 +32,12 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
 
 /// Pods copy a class's value and policy when they are created.
 pub fn check_class_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let changed = ["value", "preemptionPolicy"].into_iter().filter(|field| old.0[*field] != new.0[*field]);
-    changed
-        .map(|field| Cause::forbidden(field, "field is immutable: delete and recreate the class"))
-        .collect()
+    let why = "field is immutable: delete and recreate the class";
+    let (old, new) = (PriorityClass::of(old), PriorityClass::of(new));
+    let value = (old.value() != new.value()).then(|| Cause::forbidden("value", why));
+    let policy = (old.preemption_policy() != new.preemption_policy())
+        .then(|| Cause::invalid("preemptionPolicy", &new.preemption_policy().into(), why));
+    value.into_iter().chain(policy).collect()
 }
 
 /// Validates the priority and the gates of the pod or template spec at `path`.

@@ -21,7 +21,7 @@ use crate::health::UNREACHABLE;
 use crate::job::retries::would_replace;
 use crate::key::ObjectKey;
 use crate::pod::Tolerance;
-use crate::scheduler::{NodeInfo, tolerates};
+use crate::scheduler::filter::{NodeInfo, tolerates};
 use crate::volumes::directory::claim_name;
 
 /// A source of objects.

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::directory::volume_node;
 use crate::cache::Cache;
 use crate::key::ObjectKey;
-use crate::scheduler::NodeInfo;
+use crate::scheduler::filter::NodeInfo;
 
 /// Whether a volume can be used on a node. True if no node is given.
 pub fn can_access(cache: &Cache, volume: &Object, node: Option<&str>) -> bool {

@@ -1,0 +1,28 @@
+//! Keeps the scheduler from overtaking a controller that is about to create more important pods.
+
+use api::typed::Pod;
+
+use super::{Queue, Work};
+use crate::cache::Cache;
+use crate::step::Step;
+
+/// Records whether a controller's pods are late, because its step waits for a write in flight or was cut short. Pods
+/// of lower priority are not scheduled in the meantime: they would take the capacity that its pods need.
+pub fn track(cache: &mut Cache, queue: &mut Queue, work: &Work, step: &Step, is_blocked: bool) {
+    let (Work::ReplicaSet(owner) | Work::StatefulSet(owner) | Work::DaemonSet(owner) | Work::Job(owner)) =
+        work
+    else {
+        return;
+    };
+    let writes = step.writes.iter().filter(|_| is_blocked || !step.has_capacity());
+    let priorities = writes.filter_map(|(key, write)| match (&write.object, cache.get(key)) {
+        (_, Some(old)) => old.pod.as_ref().filter(|pod| pod.is_active())?.priority,
+        (Some((kind, new)), None) if *kind == Pod::KIND => Pod::of(new).spec().priority(),
+        _ => None,
+    });
+    let (highest, before) = (priorities.max(), cache.awaited_priority());
+    cache.set_awaited(owner, highest);
+    if cache.awaited_priority() < before && cache.has_unscheduled() {
+        queue.insert(Work::Schedule);
+    }
+}

@@ -14,10 +14,6 @@
   differences: |
     objects/finalizer-added-during-deletion#3 status: 200 != 422
 
-- reason: A PriorityClass's value can be changed.
-  differences: |
-    conflicts/immutable-priority#2 status: 200 != 422
-
 - reason: Invalid objects are accepted.
   differences: |
     validation/unqualified-finalizer#1 status: 201 != 422
@@ -87,10 +83,9 @@
     defaults/volume#1 body.metadata.finalizers: absent != ["kubernetes.io/pv-protection"]
     objects/*-namespace#1 body.spec: absent != {"finalizers": ["kubernetes"]}
 
-- reason: The generation is not counted for ephemeral containers and PriorityClasses.
+- reason: The generation is not counted for ephemeral containers.
   differences: |
     subresources/ephemeral-containers#2 body.metadata.generation: 1 != 2
-    conflicts/immutable-priority#1 body.metadata.generation: absent != 1
 
 - reason: The write that removes the last finalizer returns a new resourceVersion.
   differences: |
@@ -185,11 +180,8 @@
   differences: |
     access/*#1 body.metadata: absent != {"creationTimestamp": "<time>"}
 
-- reason: Priorities and limit ranges are stored but have no effect.
+- reason: Limit ranges are stored but have no effect.
   differences: |
-    defaults/pod* body.spec.priority: absent != 0
-    defaults/pod* body.spec.preemptionPolicy: absent != "PreemptLowerPriority"
-    conflicts/immutable-priority#1 warnings: ["*has no effect*"] != []
     defaults/limit-range#1 warnings: ["*has no effect*"] != []
 
 - reason: These groups, resources and subresources are not served.

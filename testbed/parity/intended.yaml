@@ -34,6 +34,7 @@
     validation/budget-both-bounds#1 body*.message: "*" != "*"
     validation/role-without-verbs#1 body*.message: "*" != "*"
     validation/pod-several-mistakes#1 body.details.causes[metadata.name].message: "*" != "*"
+    conflicts/immutable-priority#2 body*.message: "*" != "*"
     conflicts/immutable-role-ref#2 body*.message: "*" != "*"
     rbac/escalation#* body.message: "*" != "*"
     rbac/invalid-bindings#* body.message: "RoleBinding *" != "RoleBinding.rbac*"

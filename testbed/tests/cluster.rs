@@ -125,6 +125,8 @@ mod released;
 mod restart_without_quorum;
 #[path = "cluster/rollouts.rs"]
 mod rollouts;
+#[path = "cluster/scheduling.rs"]
+mod scheduling;
 #[path = "cluster/secrets.rs"]
 mod secrets;
 #[path = "cluster/service_accounts.rs"]

@@ -45,6 +45,11 @@ value: 1000
 globalDefault: false
 description: "x"
 ---
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: rules}
+spec: {hard: {pods: "100"}}
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: rules}

@@ -77,7 +77,7 @@ pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
     let file = include_str!("../applications/rules.yaml");
     let apply = || succeeds(world, &["apply", "-f", "-"], file);
     let said = apply();
-    let warning = "Warning: PriorityClass is stored but has no effect in this release";
+    let warning = "Warning: ResourceQuota is stored but has no effect in this release";
     assert!(
         said.contains(warning) && said.contains("networkpolicy.networking.k8s.io/rules created"),
         "{said}"
@@ -86,7 +86,7 @@ pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
         serde_json::from_str(&succeeds(world, &["get", "-f", "-", "-o", "json"], file)).unwrap()
     };
     let first = read();
-    assert_eq!(first["items"].as_array().unwrap().len(), 9);
+    assert_eq!(first["items"].as_array().unwrap().len(), 10);
     apply();
     assert_eq!(read(), first);
     assert_eq!(succeeds(world, &["diff", "-f", "-"], file), "");

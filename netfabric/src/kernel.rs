@@ -1,6 +1,7 @@
 //! Kernel I/O: `observe` reads the kernel's state into `Observed`, and `apply` performs one action. All calls
 //! block and run on the fabric's thread, in the network namespace that it manages.
 
+pub(crate) mod address_changes;
 pub(crate) mod apply;
 pub(crate) mod conntrack;
 pub(crate) mod ethtool;

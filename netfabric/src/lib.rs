@@ -31,6 +31,7 @@ pub use desired::{
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use firewall::Hook;
+pub use kernel::address_changes::AddressChanges;
 pub use kernel::firewalls::{legacy_firewall_in_the_way, suspected_firewall, unreadable_tables};
 pub use kernel::inside;
 pub use kernel::observe::firewall_in_the_way;

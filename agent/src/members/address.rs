@@ -7,6 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use netfabric::AddressChanges;
+use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
 
 use crate::clock;
@@ -42,16 +44,32 @@ enum MoveError {
 /// Runs for as long as the process does.
 pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
     let listed = cluster.identity.member.address.ip();
+    let changes =
+        AddressChanges::open().inspect_err(|error| warn!(%error, "cannot watch this node's addresses"));
+    let mut checks = tokio::time::interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut previous = None;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        cluster.mesh.share_hints();
+        let is_check = tokio::select! {
+            _ = checks.tick() => true,
+            Some(()) = async { changes.as_ref().ok()?.next().await; Some(()) } => false,
+        };
         let next = new_address(&cluster);
-        // Require the same result twice, because an interface can pass through several addresses while it is
-        // being configured.
-        let settled = next.filter(|_| next == previous);
-        previous = next;
-        let Some(new) = settled else { continue };
+        if std::mem::replace(&mut previous, next) != next {
+            // A connection follows only the end that dialled it. Without new ones, this node would be declared dead.
+            if next.is_some() {
+                cluster.mesh.reconnect();
+            }
+            // Wait for the same result again, because an interface can pass through several addresses while it is
+            // being configured.
+            checks.reset();
+            continue;
+        }
+        if !is_check {
+            continue;
+        }
+        cluster.mesh.share_hints();
+        let Some(new) = next else { continue };
         match switch_address(&cluster, &credential, new).await {
             Ok(()) => {
                 info!(old = %listed, %new, "this node's address changed and the member list is updated: restarting the agent");

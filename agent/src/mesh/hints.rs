@@ -61,6 +61,11 @@ impl Mesh {
         unconnected.for_each(|(id, address)| self.found_at(NodeId(*id), *address));
     }
 
+    /// Replaces every open connection with a new one, from this node's current address.
+    pub fn reconnect(&self) {
+        self.0.links.pairs().into_iter().for_each(|(to, class)| self.dial_in_background(to, class));
+    }
+
     /// Connects to whichever member is at this address.
     pub async fn locate(&self, address: SocketAddr) -> Result<NodeId, String> {
         Ok(connection::dial_address(self, None, address, Class::Control).await?.0)

@@ -61,6 +61,11 @@ impl Links {
             .map(|used| used.connection.clone())
     }
 
+    /// The pairs that have a connection.
+    pub fn pairs(&self) -> Vec<Pair> {
+        self.table().used.keys().copied().collect()
+    }
+
     /// The lock that allows one dial at a time for each pair.
     pub fn dial_lock(&self, pair: Pair) -> Arc<AsyncMutex<LastFailure>> {
         self.table().dial_locks.entry(pair).or_default().clone()

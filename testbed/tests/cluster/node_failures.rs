@@ -108,6 +108,15 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
     let before = bound(&world, "web");
     assert!(before.iter().any(|(_, node)| *node == name), "{before:?}");
 
+    // The hardest case: the others have dialled all of its connections, so none of them follows it.
+    for other in (0..3).filter(|other| *other != index) {
+        world.host(other).stop_agent(Signal::SIGKILL).unwrap();
+        world.host(other).start_agent().unwrap();
+        world.until("it is back", || state(&world, other, world.host(other).name()) == "alive");
+    }
+    world.until("all are alive", || {
+        world.bed.hosts().iter().all(|host| state(&world, 0, host.name()) == "alive")
+    });
     let moved = "ip addr flush dev eth0; ip addr add 10.77.0.77/24 dev eth0; ip route replace default via 10.77.0.100";
     world.run(index, &["sh", "-c", moved]);
     world.until("the cluster knows its new address", || {

@@ -19,6 +19,7 @@ pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
 pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     let mut told = Vec::new();
     look(&Shape::Type(type_name.into()), document, String::new(), &mut told);
+    told.extend(crate::annotations::warnings(type_name, document));
     if type_name == "networking.v1.Ingress" {
         told.extend(crate::ingress::warnings(&crate::Object(document.clone())));
     }

@@ -3,6 +3,7 @@
 //!
 //! The crate does no I/O. Callers pass in the time and randomness.
 
+pub mod annotations;
 pub mod balancer;
 pub mod containers;
 pub mod cron;

@@ -5,10 +5,12 @@
 
 mod cluster;
 mod images;
+mod rebalancing;
 #[cfg(test)]
 mod tests;
 mod users;
 
 pub use cluster::*;
 pub use images::*;
+pub use rebalancing::*;
 pub use users::*;

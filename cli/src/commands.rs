@@ -38,6 +38,7 @@ mod network;
 pub mod parser;
 mod pods;
 mod port_forward;
+mod rebalance;
 mod recovery;
 mod resources;
 mod rollout;
@@ -145,6 +146,8 @@ enum Command {
     /// Manage the rollout of a workload.
     #[command(subcommand)]
     Rollout(rollout::Rollout),
+    /// Spread the replicas of Deployments over the nodes again.
+    Rebalance(rebalance::Rebalance),
     /// Set or remove labels on a resource.
     Label(change::MetadataEdit),
     /// Set or remove annotations on a resource.
@@ -301,6 +304,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Cp(cp) => cp.run(&client).await?,
         Command::PortForward(forward) => forward.run(&client).await?,
         Command::Scale(scale) => scale.run(&client).await?,
+        Command::Rebalance(rebalance) => rebalance.run(&client).await?,
         Command::Rollout(rollout) => rollout.run(&client).await?,
         Command::Label(mark) => mark.label(&client).await?,
         Command::Annotate(mark) => mark.annotate(&client).await?,

@@ -48,7 +48,7 @@ impl Load {
         }
     }
 
-    fn subtract(&mut self, pod: &PodInfo) {
+    pub fn subtract(&mut self, pod: &PodInfo) {
         self.change(pod, -1);
         for port in &pod.host_ports {
             if let Some(count) = self.ports.get_mut(port) {

@@ -1,7 +1,8 @@
 //! The Deployment controller: manages one ReplicaSet for each version of the pod template.
 //!
-//! [`rolling`] computes the replica counts, and [`status`] reports progress.
+//! [`rolling`] computes the replica counts, [`status`] reports progress, and [`rollback`] reverts a failed rollout.
 
+mod rollback;
 mod rolling;
 mod status;
 
@@ -15,6 +16,7 @@ use super::key::ObjectKey;
 use super::replica_set::{MIN_READY_SECONDS, PodCounts, count_pods};
 use super::step::{Context, Step};
 use super::{queue, removal, template};
+pub use rolling::Bounds;
 
 const HASH: &str = "pod-template-hash";
 const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -75,11 +77,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut rollout = Rollout::read(cx, cached);
     if !cached.object.is_deleting() {
         rollout.choose_current();
+        rollback::track(&mut rollout);
         rolling::scale(&mut rollout);
         rollout.prune_history();
     }
     let mut step = Step::default();
     status::write(&mut rollout, &mut step);
+    rollback::act(&mut rollout, &mut step);
     rollout.into_step(key, step)
 }
 
@@ -112,7 +116,7 @@ impl<'a> Rollout<'a> {
     }
 
     fn read_set(&self, key: &ObjectKey, set: &Cached, object: Object) -> Set {
-        let is_new = template_without_hash(&object) == template_without_hash(&self.object);
+        let is_new = has_template_of(&object, &self.object);
         // An old set keeps its own value, so that raising the Deployment's does not make serving pods unavailable.
         let seconds = match is_new {
             true => self.spec().min_ready_seconds().unwrap_or(0).max(self.min_ready_floor),
@@ -214,7 +218,7 @@ impl<'a> Rollout<'a> {
             set.object.set_annotation(REVISION, &(highest + 1).to_string());
         }
         for (key, value) in self.object.meta().annotations().iter() {
-            if key != APPLIED && !key.starts_with(CONTROLLER_PREFIX) {
+            if key != APPLIED && key != rollback::TARGET && !key.starts_with(CONTROLLER_PREFIX) {
                 set.object.set_annotation(key, value);
             }
         }
@@ -232,7 +236,7 @@ impl<'a> Rollout<'a> {
         let surplus = empty.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         empty.sort_by_key(|index| self.sets[*index].revision());
         for index in empty.into_iter().take(surplus) {
-            self.sets[index].is_pruned = true;
+            self.sets[index].is_pruned = !rollback::is_target(&self.sets[index]);
         }
     }
 
@@ -277,6 +281,11 @@ fn record_scaling(cached: &Cached, set: &Set, old: i64, step: &mut Step) {
         let text = format!("Scaled {direction} replica set {} from {old} to {new}", set.object.name());
         step.record_event((cached.kind, &cached.object), "ScalingReplicaSet", text);
     }
+}
+
+/// Whether a ReplicaSet has a Deployment's current template.
+pub fn has_template_of(set: &Object, deployment: &Object) -> bool {
+    template_without_hash(set) == template_without_hash(deployment)
 }
 
 /// The template without the hash label that a ReplicaSet adds.

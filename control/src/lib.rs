@@ -36,6 +36,7 @@ mod outages;
 mod pod;
 mod pod_security;
 mod queue;
+pub mod rebalance;
 mod removal;
 mod replica_set;
 mod revisions;
@@ -48,6 +49,7 @@ mod template;
 mod tests;
 mod volumes;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::network::ClusterNetwork;
@@ -66,6 +68,7 @@ use draft::{Draft, InFlight};
 use key::ObjectKey;
 use outages::Outages;
 use queue::{Queue, Work, WorkQueue};
+use rebalance::Rebalancer;
 use step::{Context, Random, Step, Write};
 
 /// How often one work item may write in a round. Exceeding this means that two controllers are in a conflict loop.
@@ -93,6 +96,7 @@ pub struct Control {
     /// The cluster version at the last round.
     version: Version,
     outages: Outages,
+    rebalancer: RefCell<Rebalancer>,
 }
 
 impl Control {
@@ -111,6 +115,7 @@ impl Control {
             network,
             version: view.version(),
             outages: Outages::default(),
+            rebalancer: RefCell::default(),
         };
         for entry in view.prefix(keys::OBJECTS.as_bytes(), None) {
             control.update_cache(entry.key(), Some(entry));
@@ -122,6 +127,7 @@ impl Control {
     }
 
     fn queue_all(&mut self) {
+        self.work_queue.queue.insert(Work::Rebalance);
         for (key, cached) in self.cache.all() {
             queue::on_change(&self.cache, key, None, Some(cached), &mut self.work_queue.queue);
         }
@@ -130,6 +136,7 @@ impl Control {
     /// Processes one change of the state. An object with a write in flight is reloaded when that write completes.
     pub fn observe(&mut self, change: &Change) {
         self.outages.observe(change);
+        self.work_queue.queue.extend(self.rebalancer.get_mut().observe(change).then_some(Work::Rebalance));
         if change.key().starts_with(key::MEMBERS.as_bytes()) {
             self.work_queue.queue.extend(queue::on_member(&self.cache));
             queue::on_unreachable_nodes(&self.cache, &mut self.work_queue.queue);
@@ -191,9 +198,9 @@ impl Control {
         timer.into_iter().chain(self.work_queue.next_wake()).min()
     }
 
-    fn reconcile(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
+    fn context<'a>(&'a self, view: &'a View, now: Now) -> Context<'a> {
         let Control { cache, eviction_paused, random, ca_certificate, outages, .. } = self;
-        let cx = Context {
+        Context {
             cache,
             now,
             eviction_paused: *eviction_paused,
@@ -203,7 +210,11 @@ impl Control {
             version: view.version(),
             view,
             outages,
-        };
+        }
+    }
+
+    fn reconcile(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
+        let cx = self.context(view, now);
         match work {
             Work::Node(name) => nodes::reconcile(&cx, name),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],
@@ -236,6 +247,7 @@ impl Control {
                 vec![default_objects::of_namespace(&cx, name)]
             }
             Work::Namespace(name) => namespace::reconcile(&cx, view, name),
+            Work::Rebalance => vec![self.rebalancer.borrow_mut().reconcile(&cx)],
             Work::ExpireEvents => vec![event_expiry::reconcile(&cx, view)],
         }
     }

@@ -75,7 +75,7 @@ pub struct PodInfo {
 }
 
 /// The scheduler of pods without a `schedulerName`.
-const SCHEDULER: &str = "default-scheduler";
+pub const SCHEDULER: &str = "default-scheduler";
 
 impl PodInfo {
     pub fn read(pod: &Object) -> PodInfo {

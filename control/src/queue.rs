@@ -44,6 +44,7 @@ pub enum Work {
     Ingresses,
     Balancers,
     DisruptionBudget(ObjectKey),
+    Rebalance,
     ExpireEvents,
 }
 

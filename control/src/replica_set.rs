@@ -14,6 +14,7 @@ use super::cache::{Cached, PodRef};
 use super::conditions::{self, Condition};
 use super::key::ObjectKey;
 use super::pod::PodInfo;
+use super::rebalance::moving::Move;
 use super::step::{Context, Step};
 use super::{garbage, nodes, pod_security, queue, removal, template};
 
@@ -146,6 +147,7 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     match missing {
         1.. => adopted + create(cx, set, missing, step),
         0 => adopted,
+        -1 if Move::of(cx, set).is_some() => adopted,
         _ => {
             delete_surplus(cx, set, missing.unsigned_abs() as usize, step);
             adopted
@@ -224,7 +226,6 @@ fn deletion_rank(
     per_node: &BTreeMap<&str, i64>,
 ) -> Rank {
     let is_available = is_available(cx, pod, ReplicaSet::of(&set.object).spec().min_ready_seconds());
-    let cost = cached.object.annotation("controller.kubernetes.io/pod-deletion-cost");
     let pods_on_node = per_node.get(pod.node.as_str()).copied().unwrap_or(0);
     let ready = pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node);
     (
@@ -232,12 +233,18 @@ fn deletion_rank(
         pod.phase == PodPhase::Running,
         ready,
         is_available,
-        cost.and_then(|cost| cost.parse().ok()).unwrap_or(0),
+        deletion_cost(cached),
         std::cmp::Reverse(pods_on_node),
         std::cmp::Reverse(pod.ready_since.unwrap_or(Timestamp::MAX)),
         std::cmp::Reverse(cached.object.meta().creation_timestamp().as_str().to_string()),
         key.clone(),
     )
+}
+
+/// Pods with a lower cost are deleted first.
+pub fn deletion_cost(pod: &Cached) -> i64 {
+    let cost = pod.object.annotation("controller.kubernetes.io/pod-deletion-cost");
+    cost.and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
 /// The pod counts once the step has been applied.

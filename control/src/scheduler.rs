@@ -7,6 +7,7 @@ mod addresses;
 mod affinity;
 mod claims;
 mod filter;
+mod relocation;
 mod score;
 mod terms;
 
@@ -26,6 +27,7 @@ use super::volumes::binding::Binding;
 use affinity::{PlacedRules, PodRules};
 use claims::Claims;
 pub use filter::{NodeInfo, pinned_node, tolerates};
+pub use relocation::better_node;
 use score::ScoreInputs;
 use terms::Term;
 

@@ -19,6 +19,8 @@ mod jobs;
 mod placement;
 mod planning_time;
 mod pod_security;
+mod rebalancing;
+mod rollbacks;
 mod rollouts;
 mod scale;
 mod stateful_sets;

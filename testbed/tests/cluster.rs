@@ -45,6 +45,8 @@ mod failing_disk;
 mod fencing;
 #[path = "cluster/getting_started.rs"]
 mod getting_started;
+#[path = "cluster/healing.rs"]
+mod healing;
 #[path = "cluster/image_commands.rs"]
 mod image_commands;
 #[path = "cluster/image_replication.rs"]

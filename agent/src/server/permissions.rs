@@ -130,6 +130,9 @@ impl Asked {
                 own("create", "cluster/checks")
             }
             ("update", ["voters"]) => own(verb, "cluster/voters"),
+            ("get" | "update", ["rebalancing"]) | ("get" | "create", ["rebalance"]) => {
+                own(verb, "cluster/rebalancing")
+            }
             ("create", ["recover"] | ["nodes", "confirm-dead"]) => own(verb, "cluster/recovery"),
             // Not `get`: a role that may read everything must not download the cluster's whole state.
             ("get", ["backup"]) => own("create", "cluster/backups"),

@@ -9,6 +9,7 @@ pub(crate) mod machine_usage;
 pub(crate) mod maintenance;
 pub(crate) mod network;
 mod nodes;
+mod rebalancing;
 mod status;
 pub(crate) mod users;
 
@@ -108,6 +109,10 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         (Method::GET, ["nodes", name, "last-copies"]) => nodes::last_copies(&server.images, name).await,
         (Method::POST, ["nodes", name, "copy-images"]) => nodes::copy_images(&server.images, name).await,
         (Method::PUT, ["voters"]) => maintenance::pin_voters(&cluster.store, request).await,
+        (Method::GET, ["rebalancing"]) => rebalancing::status(cluster).await,
+        (Method::PUT, ["rebalancing"]) => rebalancing::configure(cluster, request).await,
+        (Method::GET, ["rebalance"]) => rebalancing::preview(cluster).await,
+        (Method::POST, ["rebalance"]) => rebalancing::request(cluster).await,
         (Method::POST, ["recover"]) => maintenance::recover(&server.recovery, request).await,
         (Method::GET, ["backup"]) => maintenance::download(cluster).await,
         (Method::GET, ["backups"]) => maintenance::schedule(&server.objects).await,

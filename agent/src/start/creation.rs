@@ -7,6 +7,7 @@ use std::sync::Arc;
 use api::network::{ClusterNetwork, SETTINGS_KEY};
 use api::typed::Namespace;
 use api::{Object, duration, keys};
+use control::rebalance;
 use serde_json::json;
 use tracing::info;
 
@@ -180,7 +181,9 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
     }
     let mut transaction =
         members::join::joining(&cluster.identity.member, cluster.network(), &cluster.store.view());
-    let settings = TransactionBuilder::new().put(SETTINGS_KEY, json!(cluster.network()).to_string());
+    let settings = TransactionBuilder::new()
+        .put(SETTINGS_KEY, json!(cluster.network()).to_string())
+        .put(rebalance::SETTING, json!(rebalance::DEFAULT).to_string());
     transaction.ops.extend(settings.build().ops);
     cluster.store.transact(transaction, None).await.map_err(RunError::First)?;
     let kind = Namespace::KIND;

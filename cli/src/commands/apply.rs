@@ -9,7 +9,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::files::{Files, Object};
-use super::{CommandError, Scope, resources};
+use super::{CommandError, Scope, resources, rollout};
 use crate::client::{Client, ClientError};
 use crate::output;
 
@@ -31,6 +31,9 @@ pub struct Apply {
     /// Show what would be done without changing anything; 'client' also contacts the cluster.
     #[arg(long, value_parser = ["none", "client", "server"], default_value = "none", num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     dry_run: String,
+    /// Wait for the rollouts of Deployments, and have the cluster roll back any that times out or keeps crashing.
+    #[arg(long)]
+    rollback_on_failure: bool,
 }
 
 /// What unknown fields mean, by kubectl's words.
@@ -82,10 +85,10 @@ impl Apply {
         let is_dry = self.dry_run != "none";
         let mut applier = Applier { validate: self.validate, is_dry, namespaces: Vec::new() };
         let note = if is_dry { " (dry run)" } else { "" };
-        let mut all = true;
+        let (mut all, mut guarded) = (true, Vec::new());
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
-            let object = match object {
+            let mut object = match object {
                 Ok(object) => object,
                 Err(refused) => {
                     output::error(&refused);
@@ -96,9 +99,11 @@ impl Apply {
             for field in &object.repeated {
                 output::warn(&format!("{}: duplicate field {field}; the last value is used", object.source));
             }
+            let is_guarded = self.rollback_on_failure && opt_into_rollback(&mut object);
             match applier.apply(client, &object).await {
                 Ok(applied) => {
-                    println!("{} {}{note}", resources::title(object.kind, &object.name), applied.word())
+                    println!("{} {}{note}", resources::title(object.kind, &object.name), applied.word());
+                    guarded.extend(is_guarded.then_some(applied.after));
                 }
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => {
@@ -107,8 +112,38 @@ impl Apply {
                 }
             }
         }
-        if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be applied".into())) }
+        if self.rollback_on_failure && all && guarded.is_empty() {
+            output::warn("--rollback-on-failure has no effect: the manifests contain no Deployment");
+        }
+        let mut rolled_out = true;
+        for deployment in guarded.into_iter().filter(|_| !is_dry) {
+            if let Err(error) = rollout::await_outcome(client, deployment).await {
+                output::error(&error);
+                rolled_out = false;
+            }
+        }
+        match (all, rolled_out) {
+            (true, true) => Ok(()),
+            (true, false) => Err(CommandError::Incomplete("some rollouts did not succeed".into())),
+            (false, _) => Err(CommandError::Incomplete("some resources could not be applied".into())),
+        }
     }
+}
+
+/// Annotates a Deployment for automatic rollback. Returns whether the object is one.
+fn opt_into_rollback(object: &mut Object) -> bool {
+    if matches!(object.kind.kind, "StatefulSet" | "DaemonSet") {
+        let title = resources::title(object.kind, &object.name);
+        output::warn(&format!("{title} will not be rolled back: only Deployments are"));
+    }
+    let annotations = &object.value["metadata"]["annotations"];
+    // The server rejects annotations that are not a map.
+    let is_deployment =
+        object.kind.kind == "Deployment" && (annotations.is_null() || annotations.is_object());
+    if is_deployment {
+        object.value["metadata"]["annotations"][api::annotations::ROLLBACK] = json!("true");
+    }
+    is_deployment
 }
 
 /// Applies the objects of one command, or performs a dry run.

@@ -221,6 +221,8 @@ pub enum Cluster {
         /// 1, 3, 5, 7, or "auto" for 1, 3 or 5 depending on the number of nodes.
         count: String,
     },
+    /// Show or change whether pods move to returned and new nodes automatically.
+    Rebalancing(super::rebalance::Rebalancing),
 }
 
 impl Cluster {
@@ -233,6 +235,7 @@ impl Cluster {
                 println!("Voters: {count}. 'skein cluster status' shows which nodes are voters.");
                 Ok(())
             }
+            Cluster::Rebalancing(rebalancing) => rebalancing.run(client).await,
             Cluster::Recover { lost, yes } => recovery::recover(client, lost, yes).await,
             Cluster::Backup { file } => recovery::backup(client, &file).await,
             Cluster::Backups { every, keep } => {

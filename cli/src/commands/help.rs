@@ -18,7 +18,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Access commands", "user kubeconfig credential auth"),
     (
         "Workload commands",
-        "apply create get describe delete edit patch set label annotate scale rollout diff events top explain",
+        "apply create get describe delete edit patch set label annotate scale rollout rebalance diff events top explain",
     ),
     (
         "Container commands",
@@ -57,6 +57,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("scale", &["deployment/web --replicas=3"]),
     ("rollout status", &["deployment/web"]),
     ("rollout undo", &["deployment/web --to-revision=2"]),
+    ("rebalance", &["", "--dry-run"]),
+    ("cluster rebalancing", &["on --after 10m", "off"]),
     ("diff", &["-f web.yaml", "web"]),
     ("top", &["nodes", "pods -A --sort-by=memory"]),
     ("explain", &["deployment.spec.strategy"]),

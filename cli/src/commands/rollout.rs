@@ -18,7 +18,7 @@ use super::durations::seconds;
 use super::{CommandError, Scope, lookup, pods, resources};
 use crate::client::{Client, Lines, escape};
 use crate::output;
-use progress::Progress;
+use progress::{Progress, Rollback};
 use versions::Version;
 
 /// After this long without progress, the obstacles are reported.
@@ -210,8 +210,8 @@ impl Workload {
         Ok(())
     }
 
-    /// Watches the workload until the rollout completes.
-    async fn follow(&self, client: &Client) -> Result<(), CommandError> {
+    /// Watches the workload until the rollout completes or fails. With `through_rollback`, a rollback counts as a part of it.
+    async fn follow(&self, client: &Client, through_rollback: bool) -> Result<(), CommandError> {
         let (name, collection) = (self.object.name(), self.kind.path(Some(self.object.namespace())));
         let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{}", escape(name));
         let mut lines = Lines::new(client.stream(&path, "application/json").await?);
@@ -230,8 +230,29 @@ impl Workload {
             if event["type"] == "DELETED" {
                 return Err(CommandError::NotFound(format!("{} \"{name}\" was deleted", self.kind.singular)));
             }
-            match progress::of(self.kind.kind, &event["object"])? {
+            let object = &event["object"];
+            let rollback = progress::rollback(object);
+            let progress = match &rollback {
+                Some(rollback) if rollback.is_pending && through_rollback => {
+                    Progress::Waiting(rollback.message.clone())
+                }
+                _ => progress::of(self.kind.kind, object)?,
+            };
+            match progress {
                 Progress::Done(text) => {
+                    let is_replaced = object["spec"]["template"] != self.object.0["spec"]["template"];
+                    match rollback {
+                        Some(Rollback { message, .. }) if is_replaced => {
+                            return Err(CommandError::Remote(format!(
+                                "{} was rolled back. {message}",
+                                self.title()
+                            )));
+                        }
+                        Some(Rollback { message, .. }) if !through_rollback => {
+                            output::warn(&format!("the last change was rolled back. {message}"));
+                        }
+                        _ => {}
+                    }
                     println!("{text}");
                     return Ok(());
                 }
@@ -246,6 +267,22 @@ impl Workload {
             }
         }
     }
+}
+
+/// Waits until an applied Deployment has rolled out. Fails once it has been rolled back instead.
+pub async fn await_outcome(client: &Client, deployment: Value) -> Result<(), CommandError> {
+    let workload = Workload { kind: api::typed::Deployment::KIND, object: Object(deployment) };
+    let title = workload.title();
+    if workload.is_paused() {
+        output::warn(&format!("{title} is paused: not waiting for its rollout"));
+        return Ok(());
+    }
+    workload.follow(client, true).await.map_err(|error| match error {
+        CommandError::Timeout(_) => CommandError::Timeout(format!(
+            "{title} exceeded its progress deadline, and has no working revision to roll back to"
+        )),
+        other => other,
+    })
 }
 
 impl Target {
@@ -290,7 +327,7 @@ impl Rollout {
         | Rollout::Restart(target)) = &self;
         for workload in target.find(client).await? {
             match &self {
-                Rollout::Status { timeout: 0, .. } => workload.follow(client).await?,
+                Rollout::Status { timeout: 0, .. } => workload.follow(client, false).await?,
                 Rollout::Status { timeout, .. } => {
                     let late = |_| {
                         let (kind, name) = (workload.kind.singular, workload.object.name());
@@ -299,7 +336,7 @@ impl Rollout {
                         ))
                     };
                     let followed =
-                        tokio::time::timeout(Duration::from_secs(*timeout), workload.follow(client));
+                        tokio::time::timeout(Duration::from_secs(*timeout), workload.follow(client, false));
                     followed.await.map_err(late)??;
                 }
                 Rollout::History { revision, .. } => workload.history(client, *revision).await?,

@@ -4,11 +4,16 @@ use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::{ConditionStatus, Deployment};
 use jiff::{SignedDuration, Timestamp};
 
-use super::Rollout;
 use super::rolling::Bounds;
+use super::{Rollout, rollback};
 use crate::conditions::{self, Condition};
 use crate::replica_set::REPLICA_FAILURE;
 use crate::step::Step;
+
+/// Reasons of the `Progressing` condition.
+pub const COMPLETE: &str = "NewReplicaSetAvailable";
+pub const PAUSED: &str = "DeploymentPaused";
+pub const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
 struct Counts {
     /// Active pods of all sets.
@@ -22,7 +27,9 @@ struct Counts {
 pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
     let counts = count(rollout, step);
     set_available(rollout, &counts);
-    set_progressing(rollout, &counts, step);
+    if !rollback::is_pending(rollout) {
+        set_progressing(rollout, &counts, step);
+    }
     copy_replica_failure(rollout);
     let mut edit = Deployment::edit(&mut rollout.object);
     let mut status = edit.status();
@@ -69,7 +76,7 @@ fn copy_replica_failure(rollout: &mut Rollout<'_>) {
     set(rollout, &Condition { name: REPLICA_FAILURE, status: True, reason: &reason, message: &message });
 }
 
-fn set(rollout: &mut Rollout<'_>, condition: &Condition<'_>) {
+pub fn set(rollout: &mut Rollout<'_>, condition: &Condition<'_>) {
     if conditions::set(&mut rollout.object, condition, &rollout.cx.time()) {
         set_update_time(rollout, condition.name);
     }
@@ -83,23 +90,21 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
         (status, reason, format!("ReplicaSet \"{name}\" {verb}."))
     };
     let (status, reason, message) = match () {
-        () if rollout.spec().paused() => (Unknown, "DeploymentPaused", "Deployment is paused".to_string()),
-        () if is_complete(rollout, counts) => {
-            condition(True, "NewReplicaSetAvailable", "has successfully progressed")
-        }
+        () if rollout.spec().paused() => (Unknown, PAUSED, "Deployment is paused".to_string()),
+        () if is_complete(rollout, counts) => condition(True, COMPLETE, "has successfully progressed"),
         () if was_complete(rollout, counts) => return,
         () if has_progressed(rollout, counts) => {
             // The progress deadline counts from this time, which is written together with the new counts.
             set_update_time(rollout, "Progressing");
             condition(True, "ReplicaSetUpdated", "is progressing")
         }
-        () => match progress_deadline(rollout, deadline) {
+        () => match after_update(rollout, deadline) {
             Some(at) if at > rollout.cx.now.wall => return step.wake_at(at),
-            _ => condition(False, "ProgressDeadlineExceeded", "has timed out progressing"),
+            _ => condition(False, TIMED_OUT, "has timed out progressing"),
         },
     };
     set(rollout, &Condition { name: "Progressing", status, reason, message: &message });
-    if let Some(at) = progress_deadline(rollout, deadline).filter(|_| reason == "ReplicaSetUpdated") {
+    if let Some(at) = after_update(rollout, deadline).filter(|_| reason == "ReplicaSetUpdated") {
         step.wake_at(at);
     }
 }
@@ -112,17 +117,14 @@ fn is_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
 /// A rollout stays complete until the template changes: a lost pod does not start a new one.
 fn was_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
     let reason = conditions::get(&rollout.object, "Progressing").map(|condition| condition.reason());
-    !rollout.created
-        && reason == Some("NewReplicaSetAvailable")
-        && counts.updated == counts.total
-        && counts.total > 0
+    !rollout.created && reason == Some(COMPLETE) && counts.updated == counts.total && counts.total > 0
 }
 
 fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {
     let old = Deployment::of(&rollout.object).status();
     let previous = conditions::get(&rollout.object, "Progressing");
     rollout.created
-        || previous.is_none_or(|condition| condition.reason() == "DeploymentPaused")
+        || previous.is_none_or(|condition| condition.reason() == PAUSED)
         || old.observed_generation() != rollout.object.generation()
         || counts.updated > old.updated_replicas()
         || counts.total - counts.updated < old.replicas() - old.updated_replicas()
@@ -138,10 +140,11 @@ fn set_update_time(rollout: &mut Rollout<'_>, name: &str) {
     }
 }
 
-fn progress_deadline(rollout: &Rollout<'_>, deadline: i64) -> Option<Timestamp> {
+/// The time that many seconds after the last update of the `Progressing` condition.
+pub fn after_update(rollout: &Rollout<'_>, seconds: i64) -> Option<Timestamp> {
     let condition = Deployment::of(&rollout.object)
         .status()
         .conditions()
         .find(|condition| condition.type_() == "Progressing")?;
-    condition.last_update_time().timestamp()?.checked_add(SignedDuration::from_secs(deadline)).ok()
+    condition.last_update_time().timestamp()?.checked_add(SignedDuration::from_secs(seconds)).ok()
 }

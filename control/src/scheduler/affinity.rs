@@ -28,6 +28,23 @@ impl PlacedRules {
     pub fn add(&mut self, node: &str) {
         *self.nodes.entry(node.to_string()).or_default() += 1;
     }
+
+    pub fn remove(&mut self, node: &str) {
+        self.nodes.entry(node.to_string()).and_modify(|count| *count -= 1);
+    }
+
+    /// Whether moving `pod` would leave one of these pods without the neighbour that its affinity requires.
+    pub fn needs(&self, pass: &Pass<'_>, pod: &Object, from: &NodeInfo<'_>, to: &NodeInfo<'_>) -> bool {
+        let mut terms = self.terms.iter().filter(|term| term.kind == Constraint::Affinity);
+        terms.any(|term| {
+            let is_near = |node: &NodeInfo<'_>| node.label(&term.key) == from.label(&term.key);
+            let is_other = |other: &Object| other.uid() != pod.uid() && !other.is_deleting();
+            term.selects(pass.cx.cache, pod)
+                && !is_near(to)
+                && self.nodes.iter().any(|(node, count)| *count > 0 && pass.node(node).is_some_and(is_near))
+                && !pass.matching_pods(term).any(|(other, node)| is_near(node) && is_other(&other.object))
+        })
+    }
 }
 
 /// A rule, with the number of pods that it selects in each topology domain.
@@ -72,6 +89,11 @@ impl PodRules {
     /// Counts a newly scheduled pod of the group.
     pub fn add(&mut self, node: &NodeInfo<'_>) {
         self.0.iter_mut().filter(|rule| rule.selects_self).for_each(|rule| rule.add(Some(node), 1));
+    }
+
+    /// Stops counting a pod of the group.
+    pub fn remove(&mut self, node: &NodeInfo<'_>) {
+        self.0.iter_mut().filter(|rule| rule.selects_self).for_each(|rule| rule.add(Some(node), -1));
     }
 
     /// Why the next pod cannot be scheduled on a node.

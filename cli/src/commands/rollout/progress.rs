@@ -28,8 +28,25 @@ pub fn of(kind: &str, object: &Value) -> Result<Progress, CommandError> {
     }
 }
 
+/// An automatic rollback of a Deployment's latest rollout.
+pub struct Rollback {
+    pub is_pending: bool,
+    pub message: String,
+}
+
+pub fn rollback(object: &Value) -> Option<Rollback> {
+    let conditions = object["status"]["conditions"].as_array()?;
+    let condition = conditions.iter().find(|condition| condition["type"] == api::annotations::ROLLED_BACK)?;
+    let message = crate::output::one_line(condition["message"].as_str()?);
+    Some(Rollback { is_pending: condition["status"] != "True", message })
+}
+
 fn deployment(object: &Object) -> Result<Progress, CommandError> {
-    if object.list("/status/conditions").iter().any(|c| c["reason"] == "ProgressDeadlineExceeded") {
+    if let Some(Rollback { is_pending: true, message }) = rollback(&object.0) {
+        return Err(CommandError::Remote(message));
+    }
+    let is_late = |c: &Value| c["type"] == "Progressing" && c["reason"] == "ProgressDeadlineExceeded";
+    if object.list("/status/conditions").iter().any(is_late) {
         return Err(CommandError::Timeout("the deployment exceeded its progress deadline".into()));
     }
     let status = |field: &str| object.int(&format!("/status/{field}"));

@@ -1,0 +1,78 @@
+//! API handlers for rebalancing. The leader's [`control::rebalance`] does the work.
+
+use api::errors::ApiError;
+use api::skein_v1::{RebalancePlan, RebalancingSetting, RebalancingStatus};
+use control::rebalance::{self, REQUEST, SETTING};
+use hyper::Request;
+use hyper::body::Incoming;
+use raft_store::{View, version};
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::members::eviction_pause;
+use crate::objects::{no_leader, write_error};
+use crate::server::http::{self, Reply};
+use crate::store::TransactionBuilder;
+
+const AFTER_SECONDS: std::ops::RangeInclusive<u64> = 1..=86_400;
+
+async fn view(cluster: &Cluster) -> Result<View, ApiError> {
+    let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
+    if view.version() < version::HEALING {
+        return Err(ApiError::BadRequest(
+            "rebalancing is available once all nodes are upgraded: see 'skein cluster status'".into(),
+        ));
+    }
+    Ok(view)
+}
+
+pub async fn status(cluster: &Cluster) -> Reply {
+    let view = view(cluster).await?;
+    let requested = view.get(REQUEST.as_bytes()).is_some();
+    http::reply(200, &RebalancingStatus { setting: rebalance::setting(&view), requested })
+}
+
+/// Changes the setting. Turning rebalancing off also withdraws a request.
+pub async fn configure(cluster: &Cluster, request: Request<Incoming>) -> Reply {
+    let setting: RebalancingSetting = super::read(request).await?;
+    if !AFTER_SECONDS.contains(&setting.after_seconds) {
+        return Err(ApiError::BadRequest("the waiting time must be between 1s and 24h".into()));
+    }
+    view(cluster).await?;
+    let write = TransactionBuilder::new().put(SETTING, serde_json::to_vec(&setting).unwrap_or_default());
+    let write = if setting.enabled { write } else { write.delete(REQUEST) };
+    cluster.store.transact(write.build(), None).await.map_err(write_error)?;
+    http::reply(200, &setting)
+}
+
+pub async fn preview(cluster: &Cluster) -> Reply {
+    http::reply(200, &plan(cluster, view(cluster).await?).await?)
+}
+
+/// Asks the leader to rebalance now, if there is anything to move.
+pub async fn request(cluster: &Cluster) -> Reply {
+    let view = view(cluster).await?;
+    if eviction_pause::is_on(&view) {
+        return Err(ApiError::BadRequest(
+            "no pods are moved while many nodes are unreachable: see 'skein cluster status'".into(),
+        ));
+    }
+    let plan = plan(cluster, view).await?;
+    if !plan.moves.is_empty() {
+        let write = TransactionBuilder::new().put(REQUEST, "{}");
+        cluster.store.transact(write.build(), None).await.map_err(write_error)?;
+    }
+    http::reply(200, &plan)
+}
+
+async fn plan(cluster: &Cluster, view: View) -> Result<RebalancePlan, ApiError> {
+    // A plan holds a copy of all objects, so only one is computed at a time.
+    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = ONE_AT_A_TIME.lock().await;
+    let (now, network) = (control::Now { millis: clock::millis(), wall: clock::wall() }, *cluster.network());
+    let plan = clock::blocking(move || {
+        let _turn = turn;
+        rebalance::plan(&view, now, network)
+    });
+    plan.await.map_err(|error| ApiError::Internal(error.to_string()))
+}

@@ -1,0 +1,48 @@
+//! The annotations by which users configure how a Deployment heals.
+
+use serde_json::Value;
+
+use crate::typed::Deployment;
+
+/// `"false"` excludes a Deployment from rebalancing, and `"true"` declares its `emptyDir` volumes disposable.
+pub const REBALANCE: &str = "skein.dev/rebalance";
+/// `"true"` rolls a failed rollout back.
+pub const ROLLBACK: &str = "skein.dev/rollback-on-failure";
+/// The condition of a Deployment whose rollout is about to be rolled back (`Unknown`), or has been (`True`).
+pub const ROLLED_BACK: &str = "RolledBack";
+
+/// Warnings about these annotations in an object or a patch: invalid values, and places where they have no effect.
+pub fn warnings(type_name: &str, object: &Value) -> Vec<String> {
+    let is_deployment = type_name == Deployment::KIND.type_name;
+    let mut warnings = Vec::new();
+    for name in [REBALANCE, ROLLBACK] {
+        let own = object["metadata"]["annotations"][name].as_str();
+        let in_template = object["spec"]["template"]["metadata"]["annotations"][name].is_string();
+        if in_template || (own.is_some() && !is_deployment) {
+            warnings.push(format!("annotation {name} has an effect only in a Deployment's own metadata"));
+        } else if own.is_some_and(|value| !matches!(value, "true" | "false")) {
+            warnings.push(format!("annotation {name} must be \"true\" or \"false\": it counts as \"false\""));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::typed::StatefulSet;
+
+    #[test]
+    fn misplaced_and_invalid_annotations_are_reported() {
+        let with = |value| json!({"metadata": {"annotations": {ROLLBACK: value}}});
+        let deployment = Deployment::KIND.type_name;
+        assert_eq!(warnings(deployment, &with("true")), [""; 0]);
+        assert!(warnings(deployment, &with("yes"))[0].contains("counts as \"false\""));
+        assert!(warnings(StatefulSet::KIND.type_name, &with("true"))[0].contains("only in a Deployment"));
+        assert!(
+            warnings(deployment, &json!({"spec": {"template": with("true")}}))[0].contains("own metadata")
+        );
+    }
+}

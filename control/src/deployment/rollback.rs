@@ -1,0 +1,186 @@
+//! Automatic rollback, for Deployments that opt in.
+//!
+//! From the start of a rollout until shortly after its end, an annotation marks the ReplicaSet of the last good
+//! revision. A rollout to the marked set is never rolled back, so one failure causes one rollback. The failure is first
+//! reported in the status, where `kubectl rollout status` and `helm --wait` see it, and the template is restored later.
+
+use api::annotations::{ROLLBACK, ROLLED_BACK};
+use api::typed::ConditionStatus::{False, True, Unknown};
+use api::typed::{ConditionStatus, Deployment};
+use jiff::{SignedDuration, Timestamp};
+use raft_store::version;
+
+use super::{REVISION, Rollout, Set, status, template_without_hash};
+use crate::conditions::{self, Condition};
+use crate::pod::container_statuses;
+use crate::step::Step;
+
+/// The annotation that marks the last good ReplicaSet.
+pub const TARGET: &str = "skein.dev/rollback-target";
+const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+/// A container that exits again after this many restarts is in a crash loop.
+const CRASH_LOOP_RESTARTS: i64 = 3;
+/// How long after a rollout has completed a crash loop still counts as its failure.
+const OBSERVED_SECONDS: i64 = 120;
+/// How long the failure is visible before the rollback.
+const NOTICE_SECONDS: i64 = 2;
+
+pub fn is_target(set: &Set) -> bool {
+    set.object.annotation(TARGET).is_some()
+}
+
+/// Marks the last good ReplicaSet, or removes the mark when it is no longer needed.
+pub fn track(rollout: &mut Rollout<'_>) {
+    let stored = &rollout.cached.object;
+    let is_enabled = stored.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= version::HEALING;
+    let has_switched = stored.annotation(REVISION) != rollout.object.annotation(REVISION);
+    let marked = rollout.sets.iter().position(is_target);
+    let old = || (0..rollout.sets.len()).filter(|index| Some(*index) != rollout.current);
+    let target = match () {
+        () if !is_enabled => None,
+        () if has_switched => {
+            let is_previous = |set: &Set| set.object.annotation(REVISION) == stored.annotation(REVISION);
+            let previous = old().find(|index| is_previous(&rollout.sets[*index]));
+            previous.filter(|index| was_good(rollout, &rollout.sets[*index], marked.is_some())).or(marked)
+        }
+        () => marked.filter(|_| observed_until(rollout).is_none_or(|until| rollout.cx.now.wall < until)),
+    };
+    // The Deployment may have opted in during a rollout.
+    let available =
+        |index: &usize| rollout.sets[*index].pod_counts.available.min(rollout.sets[*index].replicas());
+    let serving = || old().filter(|index| is_enabled && available(index) > 0).max_by_key(available);
+    let target = target.or_else(|| rollout.current.and_then(|_| serving()));
+    for (index, set) in rollout.sets.iter_mut().enumerate() {
+        match (Some(index) == target, is_target(set)) {
+            (true, false) => set.object.set_annotation(TARGET, "true"),
+            (false, true) => drop(set.object.edit_meta().annotations().key(TARGET).remove()),
+            _ => {}
+        }
+    }
+    // A rollback is reported until the next rollout. A pending one is decided again after any change.
+    let is_outdated = match state(rollout) {
+        Some(Unknown) => {
+            target.is_none() || Deployment::of(stored).status().observed_generation() != stored.generation()
+        }
+        _ => has_switched && target != rollout.current,
+    };
+    if is_outdated {
+        conditions::remove(&mut rollout.object, ROLLED_BACK);
+    }
+}
+
+/// Whether the revision that a new rollout replaces had succeeded.
+fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
+    let progressing = conditions::get(&rollout.object, "Progressing").map(|condition| condition.reason());
+    let is_complete = progressing == Some(status::COMPLETE)
+        || (progressing == Some(status::PAUSED)
+            && previous.pod_counts.available >= rollout.replicas().max(1));
+    is_complete && !(is_observed && crash_loop(rollout, previous).is_some())
+}
+
+/// When the observation of a completed rollout ends.
+fn observed_until(rollout: &Rollout<'_>) -> Option<Timestamp> {
+    let progressing = conditions::get(&rollout.object, "Progressing")?;
+    (progressing.reason() == status::COMPLETE).then(|| status::after_update(rollout, OBSERVED_SECONDS))?
+}
+
+fn state<'a>(rollout: &'a Rollout<'_>) -> Option<ConditionStatus<'a>> {
+    conditions::get(&rollout.object, ROLLED_BACK).map(|condition| condition.status())
+}
+
+/// Whether a failure has been reported, and the rollback is still to come.
+pub fn is_pending(rollout: &Rollout<'_>) -> bool {
+    state(rollout) == Some(Unknown)
+}
+
+/// Reports a failed rollout, and later rolls it back. Runs after the status has been computed.
+pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
+    let (Some(target), Some(current)) = (rollout.sets.iter().position(is_target), rollout.current) else {
+        return;
+    };
+    if let Some(until) = observed_until(rollout) {
+        step.wake_at(until);
+    }
+    if target == current || rollout.spec().paused() || rollout.object.is_deleting() {
+        return;
+    }
+    if !is_pending(rollout) {
+        report_failure(rollout, current, target);
+    }
+    let Some(pending) = conditions::get(&rollout.object, ROLLED_BACK).filter(|one| one.status() == Unknown)
+    else {
+        return;
+    };
+    let (reason, message) = (pending.reason().to_string(), pending.message().to_string());
+    let since = pending.last_transition_time().timestamp().unwrap_or_default();
+    match since.checked_add(SignedDuration::from_secs(NOTICE_SECONDS)) {
+        Ok(due) if due > rollout.cx.now.wall => step.wake_at(due),
+        _ => {
+            status::set(
+                rollout,
+                &Condition { name: ROLLED_BACK, status: True, reason: &reason, message: &message },
+            );
+            step.warn((rollout.cached.kind, &rollout.cached.object), ROLLED_BACK, message);
+            restore(rollout, target);
+        }
+    }
+}
+
+fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
+    let progressing = conditions::get(&rollout.object, "Progressing").map(|condition| condition.reason());
+    let (reason, why) = match crash_loop(rollout, &rollout.sets[current]) {
+        Some(why) => ("CrashLoopBackOff", why),
+        None if progressing == Some(status::TIMED_OUT) => {
+            let seconds = rollout.spec().progress_deadline_seconds().unwrap_or(0);
+            let obstacle = obstacle(rollout, &rollout.sets[current]).unwrap_or_default();
+            (status::TIMED_OUT, format!("it made no progress for {seconds} s{obstacle}"))
+        }
+        None => return,
+    };
+    let [failed, good] = [current, target].map(|index| rollout.sets[index].revision());
+    let message = &format!("Rolling back to revision {good}, because revision {failed} failed: {why}");
+    // Clients recognize a failed rollout only by this reason.
+    status::set(
+        rollout,
+        &Condition { name: "Progressing", status: False, reason: status::TIMED_OUT, message },
+    );
+    conditions::remove(&mut rollout.object, ROLLED_BACK);
+    status::set(rollout, &Condition { name: ROLLED_BACK, status: Unknown, reason, message });
+}
+
+/// Describes a container of the set that keeps crashing.
+fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
+    let mut pods = rollout.cx.cache.pods_of(set.object.uid()).filter(|(_, _, pod)| pod.is_active());
+    pods.find_map(|(_, pod, _)| {
+        let crashed = container_statuses(&pod.object).find(|status| {
+            status.restart_count() >= CRASH_LOOP_RESTARTS
+                && status.state().waiting().reason() == "CrashLoopBackOff"
+        })?;
+        let (name, code) = (crashed.name(), crashed.last_state().terminated().exit_code());
+        Some(format!("container {name} of pod {} keeps crashing (exit code {code})", pod.object.name()))
+    })
+}
+
+/// Why a pod of the set is not ready, in parentheses. The pod is deleted by the rollback, and its status with it.
+fn obstacle(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
+    let mut pods = rollout.cx.cache.pods_of(set.object.uid());
+    let (_, pod, info) = pods.find(|(_, _, pod)| pod.is_active() && !pod.is_ready())?;
+    let waiting = container_statuses(&pod.object).map(|status| status.state().waiting().reason());
+    let state = match waiting.filter(|reason| !matches!(*reason, "" | "PodInitializing")).min() {
+        Some(reason) => reason,
+        None if info.node.is_empty() => "not scheduled",
+        None => "not ready",
+    };
+    Some(format!(" (pod {}: {state})", pod.object.name()))
+}
+
+fn restore(rollout: &mut Rollout<'_>, target: usize) {
+    let (good, generation) = (&rollout.sets[target].object, rollout.object.generation());
+    Deployment::edit(&mut rollout.object).spec().template().set_json(template_without_hash(good));
+    let mut metadata = rollout.object.edit_meta();
+    metadata.generation().set(generation + 1);
+    match good.annotation(CHANGE_CAUSE) {
+        Some(cause) => metadata.annotations().key(CHANGE_CAUSE).set(cause),
+        None => drop(metadata.annotations().key(CHANGE_CAUSE).remove()),
+    }
+}

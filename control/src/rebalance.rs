@@ -1,0 +1,182 @@
+//! Rebalancing: moves replicas of Deployments to nodes that have returned or joined, one pod at a time in the
+//! whole cluster.
+//!
+//! [`settling`] decides which nodes may receive pods, [`eligibility`] which Deployments may move, [`choice`]
+//! picks the next move, and [`moving`] carries it out. A move is recorded in its new pod, so a new leader
+//! continues it. Everything else is kept in memory, and a new leader waits the full time again.
+
+mod choice;
+mod eligibility;
+pub(crate) mod moving;
+mod settling;
+
+use std::collections::BTreeMap;
+
+use api::network::ClusterNetwork;
+use api::skein_v1::{PlannedMove, RebalancePlan, RebalancingSetting, SkippedDeployment};
+use api::typed::{Node, Pod};
+use jiff::SignedDuration;
+use raft_store::{Change, View, version};
+
+use crate::Control;
+use crate::key::ObjectKey;
+use crate::step::{Context, Now, Step};
+use choice::{Balance, Goal};
+use moving::{Move, Progress};
+use settling::Settling;
+
+/// The store key of the [`RebalancingSetting`], in JSON. Upgraded clusters lack it.
+pub const SETTING: &str = "rebalance/setting";
+/// A store key that exists while a request to rebalance is being served.
+pub const REQUEST: &str = "rebalance/request";
+/// The setting of a new cluster.
+pub const DEFAULT: RebalancingSetting = RebalancingSetting { enabled: true, after_seconds: 300 };
+
+/// Milliseconds between checks of a move, and between two moves.
+const MOVE_INTERVAL_MS: u64 = 1_000;
+/// Milliseconds between checks of Deployments that cannot move yet.
+const RETRY_MS: u64 = 30_000;
+/// How often a ReplicaSet's new pod may disappear before the set is left alone.
+const MAX_ATTEMPTS: u32 = 5;
+
+/// The cluster's setting.
+pub fn setting(view: &View) -> RebalancingSetting {
+    let stored = view.get(SETTING.as_bytes()).and_then(|entry| serde_json::from_slice(entry.value()).ok());
+    stored.unwrap_or(RebalancingSetting { enabled: false, ..DEFAULT })
+}
+
+/// The state of one leader term.
+#[derive(Debug, Default)]
+pub(crate) struct Rebalancer {
+    settling: Settling,
+    /// The unfinished moves of each ReplicaSet since the cluster was last balanced, by UID.
+    attempts: BTreeMap<String, u32>,
+    /// No move starts earlier, in monotonic milliseconds.
+    not_before: u64,
+}
+
+impl Rebalancer {
+    /// Returns whether the change requires a reconciliation.
+    pub fn observe(&mut self, change: &Change) -> bool {
+        if [SETTING, REQUEST].iter().any(|key| change.key() == key.as_bytes()) && change.after.is_some() {
+            self.attempts.clear();
+            self.not_before = 0;
+            self.settling.reconsider_all();
+            return true;
+        }
+        ObjectKey::parse(change.key()).is_some_and(|(_, kind)| kind == Node::KIND)
+            && self.settling.observe(change)
+    }
+
+    pub fn reconcile(&mut self, cx: &Context<'_>) -> Step {
+        let mut step = Step::default();
+        if cx.version < version::HEALING {
+            return step;
+        }
+        self.settling.update(cx);
+        let next = match Move::in_progress(cx) {
+            Some(current) => self.advance(cx, &current, &mut step),
+            None if cx.now.millis < self.not_before => Some(self.not_before),
+            None => self.start(cx, &mut step),
+        };
+        let delay =
+            next.map(|at| SignedDuration::from_millis(at.saturating_sub(cx.now.millis).cast_signed()));
+        step.wake = delay.and_then(|delay| cx.now.wall.checked_add(delay).ok());
+        step
+    }
+
+    /// Continues a move. Returns when to reconcile again.
+    fn advance(&mut self, cx: &Context<'_>, current: &Move<'_>, step: &mut Step) -> Option<u64> {
+        let set = current.set.object.uid();
+        match current.advance(cx, step) {
+            Progress::Waiting => {}
+            Progress::Finished => drop(self.attempts.remove(set)),
+            Progress::Failed => drop(self.attempts.insert(set.into(), MAX_ATTEMPTS)),
+        }
+        self.pause(cx, MOVE_INTERVAL_MS)
+    }
+
+    /// Starts the next move, if there is one. Returns when to reconcile again.
+    fn start(&mut self, cx: &Context<'_>, step: &mut Step) -> Option<u64> {
+        let (setting, is_requested) = (setting(cx.view), cx.view.get(REQUEST.as_bytes()).is_some());
+        let delay_ms = setting.after_seconds.saturating_mul(1_000);
+        let targets = match () {
+            () if is_requested => all_targets(cx),
+            () if setting.enabled => self.settling.targets(cx.now.millis, delay_ms),
+            () => return None,
+        };
+        let mut is_deferred = cx.eviction_paused;
+        if !targets.is_empty() && !cx.eviction_paused {
+            let (mut movable, skipped) = eligibility::survey(cx);
+            movable
+                .retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
+            let balance = Balance::read(cx, &targets);
+            let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
+            if let Some(choice) = options.find_map(|(goal, set)| balance.choose(cx, set, goal)) {
+                *self.attempts.entry(choice.set.object.uid().into()).or_default() += 1;
+                moving::start(cx, &choice, step);
+                return self.pause(cx, MOVE_INTERVAL_MS);
+            }
+            is_deferred =
+                skipped.iter().any(|skip| skip.reason.is_temporary() && balance.is_uneven(cx, skip.set));
+        }
+        if is_requested {
+            step.raw_deletes.push(REQUEST.into());
+            return self.pause(cx, MOVE_INTERVAL_MS);
+        }
+        if self.settling.finish(&targets, cx.now.millis, delay_ms, is_deferred) {
+            return self.pause(cx, RETRY_MS.min(delay_ms).max(MOVE_INTERVAL_MS));
+        }
+        self.attempts.clear();
+        self.settling.next_settled(delay_ms)
+    }
+
+    fn pause(&mut self, cx: &Context<'_>, millis: u64) -> Option<u64> {
+        self.not_before = cx.now.millis + millis;
+        Some(self.not_before)
+    }
+}
+
+fn all_targets(cx: &Context<'_>) -> Vec<String> {
+    let nodes = cx.cache.of_kind(Node::KIND).filter(|(_, node)| settling::is_usable(&node.object));
+    nodes.map(|(_, node)| node.object.name().to_string()).collect()
+}
+
+/// The moves that a request would make now. Takes time proportional to the size of the cluster.
+pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
+    let mut control = Control::new(view, 0, "", network);
+    let (sets, mut balance) = {
+        let cx = control.context(view, now);
+        let sets: Vec<ObjectKey> = eligibility::survey(&cx).0.into_iter().map(eligibility::key_of).collect();
+        (sets, Balance::read(&cx, &all_targets(&cx)))
+    };
+    let mut plan = RebalancePlan::default();
+    for (goal, set) in Goal::ALL.iter().flat_map(|goal| sets.iter().map(move |set| (*goal, set))) {
+        loop {
+            let cx = control.context(view, now);
+            let Some(choice) = cx.cached(set).and_then(|set| balance.choose(&cx, set, goal)) else { break };
+            let (key, cached, pod) = choice.pod;
+            balance.record(pod, &choice.target);
+            let (key, mut moved, revision) = (key.clone(), cached.object.clone(), cached.revision);
+            Pod::edit(&mut moved).spec().node_name().set(&choice.target);
+            plan.moves.push(PlannedMove {
+                namespace: moved.namespace().into(),
+                deployment: eligibility::owner(&cx, choice.set)
+                    .map_or("", |owner| owner.object.name())
+                    .into(),
+                pod: moved.name().into(),
+                from: pod.node.clone(),
+                to: choice.target,
+            });
+            control.cache.put(key, Pod::KIND, moved, revision);
+        }
+    }
+    let cx = control.context(view, now);
+    let skipped = eligibility::survey(&cx).1.into_iter().filter(|skip| balance.is_uneven(&cx, skip.set));
+    plan.skipped.extend(skipped.map(|skip| SkippedDeployment {
+        namespace: skip.deployment.object.namespace().into(),
+        deployment: skip.deployment.object.name().into(),
+        reason: skip.reason.to_string(),
+    }));
+    plan
+}

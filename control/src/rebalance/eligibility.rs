@@ -1,0 +1,170 @@
+//! Decides which Deployments may have their pods moved.
+
+use std::fmt;
+
+use api::annotations::REBALANCE;
+use api::selector::LabelSelector;
+use api::typed::{Deployment, PodDisruptionBudget, ReplicaSet, Workload};
+
+use crate::cache::Cached;
+use crate::deployment::{self, Bounds};
+use crate::key::{ObjectKey, Uid};
+use crate::replica_set::{self, MIN_READY_SECONDS};
+use crate::step::Context;
+
+/// Charts set this to "false" on pods that Kubernetes' cluster autoscaler must not move.
+const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+
+/// Why a Deployment's pods stay where they are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reason {
+    OptedOut(&'static str),
+    SingleReplica,
+    LocalData,
+    EmptyDir,
+    HostPorts,
+    NoSurge,
+    OtherScheduler,
+    Rejected,
+    Paused,
+    RollingOut,
+    Unavailable,
+    Budget(String),
+}
+
+impl Reason {
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Reason::Paused | Reason::RollingOut | Reason::Unavailable | Reason::Budget(_))
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reason::OptedOut(annotation) => write!(f, "opted out with the annotation {annotation}"),
+            Reason::SingleReplica => write!(f, "has a single replica"),
+            Reason::LocalData => write!(f, "has a volume with local data"),
+            Reason::EmptyDir => {
+                write!(
+                    f,
+                    "has an emptyDir volume; if its data is disposable, annotate the Deployment with {REBALANCE}=true"
+                )
+            }
+            Reason::HostPorts => write!(f, "uses the node's ports"),
+            Reason::NoSurge => write!(f, "its update strategy allows no additional pod"),
+            Reason::OtherScheduler => write!(f, "its pods are not placed by the default scheduler"),
+            Reason::Rejected => write!(f, "cannot create new pods"),
+            Reason::Paused => write!(f, "is paused"),
+            Reason::RollingOut => write!(f, "a rollout or a move is in progress"),
+            Reason::Unavailable => write!(f, "not all of its pods are available"),
+            Reason::Budget(name) => write!(f, "the PodDisruptionBudget {name} allows no disruption"),
+        }
+    }
+}
+
+/// A Deployment that may not move, with one of its ReplicaSets.
+pub struct Skipped<'a> {
+    pub deployment: &'a Cached,
+    pub set: &'a Cached,
+    pub reason: Reason,
+}
+
+pub fn key_of(cached: &Cached) -> ObjectKey {
+    ObjectKey::new(cached.kind, cached.object.namespace(), cached.object.name())
+}
+
+/// The Deployment of a ReplicaSet.
+pub fn owner<'a>(cx: &Context<'a>, set: &Cached) -> Option<&'a Cached> {
+    let (_, owner) = cx.cache.by_uid(&Uid::new(set.object.controller_uid()?))?;
+    (owner.kind == Deployment::KIND && !owner.object.is_deleting()).then_some(owner)
+}
+
+fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<Item = &'a Cached> {
+    let sets = cx.cache.controlled(deployment.object.uid(), ReplicaSet::KIND).map(|(_, set)| set);
+    sets.filter(|set| Workload::of(&set.object).spec().replicas() > 0 && !set.object.is_deleting())
+}
+
+/// The ReplicaSets that may move, and the Deployments that may not.
+pub fn survey<'a>(cx: &Context<'a>) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
+    let (mut movable, mut skipped) = (Vec::new(), Vec::new());
+    for (_, deployment) in cx.cache.of_kind(Deployment::KIND).filter(|(_, one)| !one.object.is_deleting()) {
+        let Some(set) = active_sets(cx, deployment).next() else { continue };
+        match of_spec(cx, deployment, set).or_else(|| of_pods(cx, set)) {
+            None => movable.push(set),
+            Some(reason) => skipped.push(Skipped { deployment, set, reason }),
+        }
+    }
+    (movable, skipped)
+}
+
+/// The reasons that also end a move in progress.
+pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Option<Reason> {
+    let spec = Deployment::of(&deployment.object).spec();
+    let (pod, choice) = (spec.template().spec(), deployment.object.annotation(REBALANCE));
+    let is_local = |volume: api::typed::Volume<'_>| {
+        volume.persistent_volume_claim().exists()
+            || volume.ephemeral().exists()
+            || volume.host_path().exists()
+    };
+    let has_host_port = || pod.containers().flat_map(|one| one.ports()).any(|port| port.host_port() > 0);
+    Some(match () {
+        () if choice.is_some_and(|choice| choice != "true") => Reason::OptedOut(REBALANCE),
+        () if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") => {
+            Reason::OptedOut(SAFE_TO_EVICT)
+        }
+        () if spec.replicas().unwrap_or(0) < 2 => Reason::SingleReplica,
+        () if pod.volumes().any(is_local) => Reason::LocalData,
+        () if choice.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) => Reason::EmptyDir,
+        () if pod.host_network() || has_host_port() => Reason::HostPorts,
+        () if Bounds::of(spec).surge == 0 => Reason::NoSurge,
+        () if !pod.node_name().is_empty()
+            || !pod.scheduling_gates().is_empty()
+            || !matches!(pod.scheduler_name(), "" | crate::pod::SCHEDULER) =>
+        {
+            Reason::OtherScheduler
+        }
+        () if spec.paused() => Reason::Paused,
+        () if active_sets(cx, deployment).nth(1).is_some()
+            || !deployment::has_template_of(&set.object, &deployment.object) =>
+        {
+            Reason::RollingOut
+        }
+        () if !cx.is_namespace_active(set.object.namespace())
+            || replica_set::template_rejection(cx, set).is_some() =>
+        {
+            Reason::Rejected
+        }
+        () => return None,
+    })
+}
+
+fn of_pods<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
+    let replicas = Workload::of(&set.object).spec().replicas();
+    let counts = replica_set::count_pods(cx, set.object.uid(), min_ready_seconds(set));
+    match () {
+        () if counts.active > replicas => Some(Reason::RollingOut),
+        () if counts.available < replicas => Some(Reason::Unavailable),
+        () => {
+            let mut pods = cx.cache.pods_of(set.object.uid());
+            let exhausted = pods.find_map(|(_, pod, _)| budgets(cx, pod).find(|budget| is_exhausted(budget)));
+            exhausted.map(|budget| Reason::Budget(budget.object.name().into()))
+        }
+    }
+}
+
+/// How long a pod must have been ready before another may stop.
+pub fn min_ready_seconds(set: &Cached) -> i64 {
+    ReplicaSet::of(&set.object).spec().min_ready_seconds().max(MIN_READY_SECONDS)
+}
+
+/// The disruption budgets that select a pod.
+pub fn budgets<'a>(cx: &Context<'a>, pod: &'a Cached) -> impl Iterator<Item = &'a Cached> + use<'a> {
+    let all = cx.cache.in_namespace(PodDisruptionBudget::KIND, pod.object.namespace()).map(|(_, one)| one);
+    all.filter(|budget| {
+        LabelSelector::of_budget(&budget.object).is_some_and(|selector| selector.matches(pod.object.labels()))
+    })
+}
+
+pub fn is_exhausted(budget: &Cached) -> bool {
+    PodDisruptionBudget::of(&budget.object).status().disruptions_allowed() < 1
+}

@@ -1,0 +1,146 @@
+//! Carries out one move: adds a pod to the ReplicaSet on the new node, and deletes the old pod once the new one is
+//! available. The ReplicaSet controller tolerates the additional pod.
+
+use api::typed::ConditionStatus::True;
+use api::typed::{Deployment, Pod, ReplicaSet, Workload};
+use jiff::SignedDuration;
+
+use super::choice::Choice;
+use super::eligibility::{self, key_of};
+use crate::cache::{Cached, PodRef};
+use crate::conditions::{self, Condition};
+use crate::key::Uid;
+use crate::pod::container_statuses;
+use crate::replica_set::is_serving;
+use crate::step::{Context, Step};
+use crate::{nodes, removal, template};
+
+/// The annotation of a new pod that holds the UID of the pod that it replaces.
+const REPLACES: &str = "skein.dev/replaces";
+/// The longest time for a move, which holds up all others. A shorter `progressDeadlineSeconds` applies instead.
+const MAX_SECONDS: i64 = 600;
+
+pub struct Move<'a> {
+    pub set: &'a Cached,
+    old: PodRef<'a>,
+    new: PodRef<'a>,
+}
+
+pub enum Progress {
+    Waiting,
+    Finished,
+    Failed,
+}
+
+/// Creates the new pod.
+pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
+    let (set, (old_key, old, info)) = (choice.set, choice.pod);
+    let mut new = template::pod(cx, set);
+    new.object.set_annotation(REPLACES, old.object.uid());
+    Pod::edit(&mut new.object).spec().node_name().set(&choice.target);
+    let scheduled = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
+    conditions::set(&mut new.object, &scheduled, &cx.time());
+    let text = format!(
+        "Starting {} on {} to replace {} on {}",
+        new.object.name(),
+        choice.target,
+        old.object.name(),
+        info.node
+    );
+    if let Some(owner) = eligibility::owner(cx, set) {
+        step.record_event((owner.kind, &owner.object), "Rebalancing", text);
+    }
+    step.put(new.key, new.kind, new.object);
+    step.reads.extend([key_of(set), old_key.clone(), nodes::key(&choice.target)]);
+    step.read_namespace(set.object.namespace());
+}
+
+impl<'a> Move<'a> {
+    /// A ReplicaSet's move. It has ended once either of its pods is inactive.
+    pub fn of(cx: &Context<'a>, set: &'a Cached) -> Option<Move<'a>> {
+        let mut pods = cx.cache.pods_of(set.object.uid()).filter(|(_, _, pod)| pod.is_active());
+        pods.find_map(|new| {
+            let (key, cached) = cx.cache.by_uid(&Uid::new(new.1.object.annotation(REPLACES)?))?;
+            let info =
+                cached.pod.as_ref().filter(|old| old.is_active() && old.controller == new.2.controller)?;
+            (key != new.0).then_some(Move { set, old: (key, cached, info), new })
+        })
+    }
+
+    pub fn in_progress(cx: &Context<'a>) -> Option<Move<'a>> {
+        cx.cache.of_kind(ReplicaSet::KIND).find_map(|(_, set)| Move::of(cx, set))
+    }
+
+    /// Finishes or cancels the move when it is time.
+    pub fn advance(&self, cx: &Context<'a>, step: &mut Step) -> Progress {
+        let (set, (new_key, new, info)) = (self.set, self.new);
+        let active: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
+        let owner =
+            eligibility::owner(cx, set).filter(|owner| eligibility::of_spec(cx, owner, set).is_none());
+        let Some(owner) = owner.filter(|_| active == Workload::of(&set.object).spec().replicas() + 1) else {
+            // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.
+            self.release(step);
+            return Progress::Waiting;
+        };
+        let available_from = info.available_from(eligibility::min_ready_seconds(set));
+        let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
+        let budgets = || eligibility::budgets(cx, self.old.1);
+        let failure = self.failure(cx, owner);
+        let (old, source, target) = (self.old.1.object.name(), &self.old.2.node, &info.node);
+        if let Some(why) = failure {
+            if is_serving(cx, self.old.2) {
+                removal::remove(cx, new_key, new, step);
+                step.reads.extend([key_of(set), self.old.0.clone()]);
+            } else {
+                self.release(step);
+            }
+            let text = format!("Did not move {old} from {source} to {target}: {why}");
+            step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
+            return Progress::Failed;
+        }
+        if !is_available
+            || nodes::is_unreachable(cx.cache, target)
+            || budgets().any(eligibility::is_exhausted)
+        {
+            return Progress::Waiting;
+        }
+        removal::remove(cx, self.old.0, self.old.1, step);
+        step.reads.extend(
+            [key_of(set), new_key.clone(), nodes::key(target)].into_iter().chain(budgets().map(key_of)),
+        );
+        let text = format!("Moved {old} from {source} to {target}, as {}", new.object.name());
+        step.record_event((owner.kind, &owner.object), "Rebalanced", text);
+        Progress::Finished
+    }
+
+    /// Why the new pod will not replace the old one.
+    fn failure(&self, cx: &Context<'_>, owner: &Cached) -> Option<String> {
+        let new = &self.new.1.object;
+        for status in container_statuses(new) {
+            let reason = status.state().waiting().reason();
+            if status.restart_count() > 0 || reason == "CrashLoopBackOff" {
+                return Some(format!("container {} of the new pod crashed", status.name()));
+            }
+            if matches!(reason, "ImagePullBackOff" | "ErrImageNeverPull" | "CreateContainerConfigError") {
+                return Some(format!("container {} of the new pod cannot start ({reason})", status.name()));
+            }
+        }
+        let deadline = Deployment::of(&owner.object).spec().progress_deadline_seconds();
+        let seconds =
+            deadline.unwrap_or(MAX_SECONDS).min(MAX_SECONDS) + eligibility::min_ready_seconds(self.set);
+        let created = new.meta().creation_timestamp().timestamp()?;
+        let is_late = cx.now.wall.duration_since(created) > SignedDuration::from_secs(seconds);
+        is_late.then(|| match is_serving(cx, self.new.2) {
+            true => format!("no disruption was allowed within {seconds} s"),
+            false => format!("the new pod was not ready within {seconds} s"),
+        })
+    }
+
+    /// Makes the new pod an ordinary replica.
+    fn release(&self, step: &mut Step) {
+        let (key, new, _) = self.new;
+        let mut released = new.object.clone();
+        released.edit_meta().annotations().key(REPLACES).remove();
+        step.put(key.clone(), new.kind, released);
+    }
+}

@@ -1,0 +1,53 @@
+//! Decides whether a running pod would be better placed on another node.
+
+use std::collections::BTreeMap;
+
+use super::affinity::PodRules;
+use super::filter::NodeInfo;
+use super::{Pass, addresses, score};
+use crate::cache::PodRef;
+use crate::step::Context;
+
+/// The one of `targets` that the scheduler would choose for a replacement of this pod, unless it prefers the pod's own node.
+/// The replacement must fit there both while the pod still runs and afterwards. The pod must have no claims.
+pub fn better_node<'a>(
+    cx: &'a Context<'a>,
+    (_, cached, pod): PodRef<'a>,
+    targets: &[&str],
+) -> Option<&'a str> {
+    let (mut pass, object) = (Pass::new(cx), &cached.object);
+    let source = *pass.by_name.get(pod.node.as_str())?;
+    let during = PodRules::read(&pass, object, pod);
+    pass.loads[source].subtract(pod);
+    if let Some(rules) = pod.affinity_rules.as_deref().and_then(|text| pass.placed_rules.get_mut(text)) {
+        rules.remove(&pod.node);
+    }
+    let mut after = PodRules::read(&pass, object, pod);
+    after.remove(&pass.nodes[source]);
+    let others = |(node, count): (&str, crate::cache::Count)| {
+        (node.to_string(), count.active - i64::from(node == pod.node))
+    };
+    let spread: BTreeMap<String, i64> = cx.cache.counts(&pod.group).map(others).collect();
+    let is_allowed = |node: &NodeInfo<'_>| {
+        node.rejection_reason(object).is_none()
+            && during.rejection_reason(node).is_none()
+            && !pass.placed_rules.values().any(|rules| rules.needs(&pass, object, &pass.nodes[source], node))
+    };
+    let targets = targets.iter().filter_map(|name| pass.by_name.get(name).copied());
+    let nodes: Vec<usize> = targets.filter(|index| is_allowed(&pass.nodes[*index])).chain([source]).collect();
+    let network = addresses::network_of(cx, object);
+    let inputs = |index: &usize| {
+        let node = &pass.nodes[*index];
+        // The pod already has an address on its own node.
+        let network = network.as_ref().filter(|_| *index != source);
+        pass.score_inputs(
+            (*index, node.soft_taints(object), node.preferred(object)),
+            pod,
+            network,
+            &after,
+            &spread,
+        )
+    };
+    let best = nodes[score::best(&nodes.iter().map(inputs).collect::<Vec<_>>())?];
+    (best != source).then(|| pass.nodes[best].name)
+}

@@ -1,0 +1,151 @@
+//! Automatic rollback of failed rollouts.
+
+use api::Object;
+use api::annotations::ROLLBACK;
+use serde_json::json;
+
+use super::fixture::{Fixture, deployment};
+use crate::conditions;
+
+/// A Deployment whose first revision is complete, and that has not opted in.
+fn running(strategy: &str) -> Fixture {
+    let (mut fixture, mut web) = (Fixture::new(&["a", "b"]), deployment("web", 2));
+    web["spec"]["strategy"] = json!({"type": strategy});
+    web["spec"]["progressDeadlineSeconds"] = json!(30);
+    web["spec"]["revisionHistoryLimit"] = json!(0);
+    fixture.create("Deployment", web);
+    fixture.converge();
+    fixture
+}
+
+fn deploy(fixture: &mut Fixture, image: &str, opts_in: bool) {
+    fixture.change("Deployment", "web", |web| {
+        web.0["spec"]["template"]["spec"]["containers"][0]["image"] = json!(image);
+        web.set_annotation("kubernetes.io/change-cause", image);
+        web.set_annotation(ROLLBACK, &opts_in.to_string());
+    });
+    fixture.settle();
+}
+
+fn web(fixture: &Fixture) -> Object {
+    fixture.get("Deployment", "web").unwrap()
+}
+
+fn image(fixture: &Fixture) -> String {
+    web(fixture).text("/spec/template/spec/containers/0/image").into()
+}
+
+fn crash(fixture: &mut Fixture, image: &str, restarts: i64) {
+    let pod = fixture.active().into_iter().find(|pod| pod.text("/spec/containers/0/image") == image).unwrap();
+    fixture.set_pod(&pod, "Running", false);
+    let status = json!({"name": "c", "restartCount": restarts,
+        "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 7}}});
+    fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "containerStatuses"], json!([status])));
+    fixture.settle();
+}
+
+fn reasons(fixture: &Fixture) -> Vec<&str> {
+    fixture
+        .events
+        .iter()
+        .filter(|(reason, _)| reason == "RolledBack")
+        .map(|(_, text)| text.as_str())
+        .collect()
+}
+
+#[test]
+fn a_missed_deadline_is_reported_and_then_rolled_back_once() {
+    for strategy in ["RollingUpdate", "Recreate"] {
+        let mut fixture = running(strategy);
+        deploy(&mut fixture, "bad", true);
+        fixture.advance(31);
+        assert_eq!(image(&fixture), "bad");
+        assert_eq!(
+            conditions::get(&web(&fixture), "Progressing").unwrap().reason(),
+            "ProgressDeadlineExceeded"
+        );
+        fixture.new_leader();
+        fixture.advance(2);
+        assert_eq!(image(&fixture), "nginx:1");
+        assert_eq!(web(&fixture).annotation("kubernetes.io/change-cause"), None);
+        // The rollback may miss its deadline too.
+        fixture.advance(100);
+        fixture.converge();
+        assert_eq!((image(&fixture).as_str(), reasons(&fixture).len()), ("nginx:1", 1));
+        assert!(
+            reasons(&fixture)[0]
+                .contains("to revision 1, because revision 2 failed: it made no progress for 30 s")
+        );
+        assert_eq!(web(&fixture).int("/status/availableReplicas"), 2);
+        assert!(conditions::is_true(&web(&fixture), "RolledBack"));
+        deploy(&mut fixture, "good", true);
+        assert!(conditions::get(&web(&fixture), "RolledBack").is_none());
+    }
+}
+
+#[test]
+fn a_crash_loop_counts_during_the_rollout_and_shortly_after_it() {
+    for (seconds_after, expected) in [(None, "nginx:1"), (Some(100), "nginx:1"), (Some(125), "bad")] {
+        let mut fixture = running("RollingUpdate");
+        deploy(&mut fixture, "bad", true);
+        if let Some(seconds) = seconds_after {
+            fixture.converge();
+            fixture.advance(seconds);
+        }
+        crash(&mut fixture, "bad", 2);
+        fixture.advance(5);
+        assert_eq!(image(&fixture), "bad", "a few crashes are no loop");
+        crash(&mut fixture, "bad", 3);
+        fixture.advance(3);
+        assert_eq!(image(&fixture), expected, "{seconds_after:?}");
+        assert!(reasons(&fixture).iter().all(|text| text.ends_with("keeps crashing (exit code 7)")));
+    }
+}
+
+#[test]
+fn the_target_is_the_last_revision_that_succeeded() {
+    for opts_in_at_once in [true, false] {
+        let mut fixture = running("RollingUpdate");
+        deploy(&mut fixture, "good", opts_in_at_once);
+        fixture.converge();
+        deploy(&mut fixture, "bad", opts_in_at_once);
+        fixture.advance(10);
+        deploy(&mut fixture, "worse", true);
+        fixture.advance(40);
+        assert_eq!(image(&fixture), "good");
+        assert_eq!(web(&fixture).annotation("kubernetes.io/change-cause"), Some("good"));
+    }
+}
+
+#[test]
+fn nothing_is_rolled_back_without_opting_in_while_paused_or_long_after_the_rollout() {
+    let mut fixture = running("RollingUpdate");
+    deploy(&mut fixture, "bad", false);
+    crash(&mut fixture, "bad", 5);
+    fixture.advance(100);
+    fixture.change("Deployment", "web", |web| web.set(&["spec", "paused"], json!(true)));
+    deploy(&mut fixture, "bad", true);
+    fixture.advance(100);
+    assert_eq!(image(&fixture), "bad");
+
+    let mut fixture = running("RollingUpdate");
+    deploy(&mut fixture, "good", true);
+    fixture.converge();
+    fixture.advance(200);
+    for replicas in [0, 2] {
+        fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(replicas)));
+        fixture.advance(100);
+    }
+    assert_eq!((image(&fixture).as_str(), fixture.list("ReplicaSet").len()), ("good", 1));
+}
+
+#[test]
+fn a_new_revision_cancels_a_pending_rollback() {
+    let mut fixture = running("RollingUpdate");
+    deploy(&mut fixture, "bad", true);
+    crash(&mut fixture, "bad", 3);
+    deploy(&mut fixture, "fixed", true);
+    fixture.converge();
+    fixture.advance(200);
+    assert_eq!((image(&fixture).as_str(), reasons(&fixture).len()), ("fixed", 0));
+}

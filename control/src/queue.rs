@@ -46,6 +46,7 @@ pub enum Work {
     Ingresses,
     Balancers,
     DisruptionBudget(ObjectKey),
+    Rebalance,
     ExpireEvents,
 }
 

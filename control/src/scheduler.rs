@@ -10,6 +10,7 @@ mod claims;
 pub mod filter;
 mod nominations;
 mod preemption;
+mod relocation;
 mod score;
 mod terms;
 
@@ -32,6 +33,7 @@ use affinity::{PlacedRules, PodRules};
 use claims::Claims;
 pub use filter::{NodeInfo, pinned_node};
 use preemption::Preemptions;
+pub use relocation::better_node;
 use score::ScoreInputs;
 use terms::Term;
 

@@ -22,6 +22,8 @@ mod pod_security;
 mod preemption;
 mod preemption_properties;
 mod priorities;
+mod rebalancing;
+mod rollbacks;
 mod rollouts;
 mod scale;
 mod stateful_sets;

@@ -31,6 +31,16 @@ impl<'a> Pass<'a> {
         }
     }
 
+    /// Counts every nominated pod on its node, whatever its priority.
+    pub(super) fn assume_nominees(&mut self) {
+        let cache = self.cx.cache;
+        for pod in cache.unscheduled().flatten() {
+            if let Some(index) = self.by_name.get(pod.2.nominated_node.as_str()) {
+                self.assume(pod, *index);
+            }
+        }
+    }
+
     /// Returns false if the pod would no longer fit its node.
     fn follow_nomination(&mut self, pod: PodRef<'a>, index: usize) -> bool {
         let Ok(mut group) = Group::read(self, pod) else { return false };

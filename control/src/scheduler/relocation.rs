@@ -16,6 +16,7 @@ pub fn better_node<'a>(
     targets: &[&str],
 ) -> Option<&'a str> {
     let (mut pass, object) = (Pass::new(cx), &cached.object);
+    pass.assume_nominees();
     let source = *pass.by_name.get(pod.node.as_str())?;
     let during = PodRules::read(&pass, object, pod);
     pass.loads[source].subtract(pod);

@@ -104,6 +104,20 @@ fn a_nomination_ends_when_its_pod_is_deleted_or_its_node_dies() {
 }
 
 #[test]
+fn rebalancing_does_not_move_a_pod_into_held_room() {
+    let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 1), pod("y", "b", 9, 1), pod("z", "b", 9, 3)]);
+    let target = |fixture: &Fixture| {
+        let (control, view) = (&fixture.control, fixture.view());
+        let cx = control.context(&view, fixture.now());
+        let pod = cx.cache.pods_on("b").next().unwrap();
+        crate::scheduler::better_node(&cx, pod, &["a"]).map(String::from)
+    };
+    assert_eq!(target(&fixture).as_deref(), Some("a"));
+    add(&mut fixture, pod("new", "", 5, 4));
+    assert_eq!(target(&fixture), None);
+}
+
+#[test]
 fn other_victims_are_chosen_only_when_the_first_are_stuck() {
     let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 2, 4)]);
     add(&mut fixture, pod("new", "", 5, 4));

@@ -1,12 +1,10 @@
-//! The only module of the testbed that reads clocks and spawns tasks and threads.
+//! The only module of this crate that reads clocks and spawns threads.
 
 use std::io;
 use std::thread::{JoinHandle, Scope};
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
-
-#[expect(clippy::disallowed_methods, reason = "the testbed's one reader of the monotonic clock")]
+#[expect(clippy::disallowed_methods, reason = "the one reader of the monotonic clock")]
 pub fn now() -> Instant {
     Instant::now()
 }
@@ -25,32 +23,14 @@ pub fn poll<T>(limit: Duration, pause: Duration, mut look: impl FnMut() -> Optio
     }
 }
 
-/// Starts a task of a bench. It ends with the bench's runtime.
-#[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts tasks")]
-pub fn spawn<F>(future: F)
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    tokio::spawn(future);
-}
-
-/// Starts a task of a set, which waits for it or ends it.
-#[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts tasks")]
-pub fn spawn_in<F>(tasks: &mut JoinSet<F::Output>, future: F)
-where
-    F: Future<Output: Send> + Send + 'static,
-{
-    tasks.spawn(future);
-}
-
 /// Starts a thread that ends with what it reads from or writes to.
-#[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts threads")]
+#[expect(clippy::disallowed_methods, reason = "the one place that starts threads")]
 pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work)
 }
 
 /// Threads that have ended when this returns.
-#[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts threads")]
+#[expect(clippy::disallowed_methods, reason = "the one place that starts threads")]
 pub fn threads<'env, T>(work: impl for<'scope> FnOnce(&'scope Scope<'scope, 'env>) -> T) -> T {
     std::thread::scope(work)
 }

@@ -85,11 +85,14 @@ fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
 }
 
 impl<'d> Field<'d> {
-    pub fn error(&self, message: impl Into<String>) -> YamlError {
+    pub fn line(&self) -> usize {
         // A value that came through an alias has the line of the alias.
         let mut prefixes = (0..=self.path.len()).rev().map(|length| &self.path[..length]);
-        let line = prefixes.find_map(|path| self.document.lines.get(path)).copied().unwrap_or(1);
-        YamlError { line, message: message.into() }
+        prefixes.find_map(|path| self.document.lines.get(path)).copied().unwrap_or(1)
+    }
+
+    pub fn error(&self, message: impl Into<String>) -> YamlError {
+        YamlError { line: self.line(), message: message.into() }
     }
 
     fn child(&self, step: &str, value: &'d Value) -> Field<'d> {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde::{Deserialize, Serialize};
 
 const TARGET: &str = "A node's name, or leader, follower or random";
@@ -122,17 +122,24 @@ impl Fault {
             None => Ok(()),
         }
     }
-}
 
-impl FromStr for Fault {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Fault, String> {
-        let fault =
-            Line::try_parse_from(text.split_whitespace()).map(|line| line.fault).map_err(|error| {
+    /// Reads a fault whose targets are among `nodes`.
+    pub fn parse(text: &str, nodes: &NodeNames) -> Result<Fault, String> {
+        let with_names = |argument: Arg| {
+            let nodes = nodes.clone();
+            match argument.get_id().as_str() {
+                "target" => argument.value_parser(move |text: &str| Target::parse(text, &nodes)),
+                "groups" => argument.value_parser(move |text: &str| Group::parse(text, &nodes)),
+                _ => argument,
+            }
+        };
+        let command = Line::command().mut_subcommands(|fault| fault.mut_args(with_names));
+        let matches = command.try_get_matches_from(text.split_whitespace());
+        let Line { fault } =
+            matches.and_then(|matches| Line::from_arg_matches(&matches)).map_err(|error| {
                 use clap::error::ErrorKind::{DisplayHelpOnMissingArgumentOrSubcommand, InvalidSubcommand};
                 if matches!(error.kind(), InvalidSubcommand | DisplayHelpOnMissingArgumentOrSubcommand) {
-                    let line = <Line as clap::CommandFactory>::command();
+                    let line = Line::command();
                     let names: Vec<&str> = line.get_subcommands().map(clap::Command::get_name).collect();
                     return format!("unknown fault '{text}': use one of {}", names.join(", "));
                 }
@@ -141,6 +148,14 @@ impl FromStr for Fault {
                 first.split_whitespace().collect::<Vec<_>>().join(" ")
             })?;
         fault.validate().map(|()| fault)
+    }
+}
+
+impl FromStr for Fault {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Fault, String> {
+        Fault::parse(text, &NodeNames::Numbered)
     }
 }
 
@@ -186,6 +201,24 @@ impl From<Fault> for String {
     }
 }
 
+/// The words that name a node.
+#[derive(Debug, Clone)]
+pub enum NodeNames {
+    /// `host1`, `host2` and so on, in a test cluster.
+    Numbered,
+    /// The nodes of an installed cluster.
+    Listed(Vec<String>),
+}
+
+impl NodeNames {
+    pub fn contains(&self, name: &str) -> bool {
+        match self {
+            NodeNames::Numbered => name.strip_prefix("host").is_some_and(|n| n.parse::<usize>().is_ok()),
+            NodeNames::Listed(names) => names.iter().any(|known| known == name),
+        }
+    }
+}
+
 /// The node that a fault acts on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
@@ -197,19 +230,27 @@ pub enum Target {
     Random,
 }
 
-impl FromStr for Target {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Target, String> {
+impl Target {
+    fn parse(text: &str, nodes: &NodeNames) -> Result<Target, String> {
+        let example = match nodes {
+            NodeNames::Numbered => "such as host1".to_owned(),
+            NodeNames::Listed(names) => format!("({})", names.join(", ")),
+        };
         match text {
             "leader" => Ok(Target::Leader),
             "follower" => Ok(Target::Follower),
             "random" => Ok(Target::Random),
-            _ if text.strip_prefix("host").is_some_and(|number| number.parse::<u8>().is_ok()) => {
-                Ok(Target::Name(text.to_owned()))
-            }
-            _ => Err("expected a node's name such as host1, or leader, follower or random".to_owned()),
+            _ if nodes.contains(text) => Ok(Target::Name(text.to_owned())),
+            _ => Err(format!("expected a node's name {example}, or leader, follower or random")),
         }
+    }
+}
+
+impl FromStr for Target {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Target, String> {
+        Target::parse(text, &NodeNames::Numbered)
     }
 }
 
@@ -228,11 +269,17 @@ impl fmt::Display for Target {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group(pub Vec<Target>);
 
+impl Group {
+    fn parse(text: &str, nodes: &NodeNames) -> Result<Group, String> {
+        text.split(',').map(|word| Target::parse(word, nodes)).collect::<Result<_, _>>().map(Group)
+    }
+}
+
 impl FromStr for Group {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Group, String> {
-        text.split(',').map(str::parse).collect::<Result<_, _>>().map(Group)
+        Group::parse(text, &NodeNames::Numbered)
     }
 }
 

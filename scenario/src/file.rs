@@ -7,12 +7,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use api::document::yaml::{self, YamlError};
+use api::prefix::Ipv4Net;
 
-use super::checks::Budget;
-use super::document::{Document, Field};
-use super::probe::{ANY_NODE, Origin, Probe, Request};
-use super::step::{Action, is_node_name};
-use crate::bed::find_skein;
+use crate::checks::Budget;
+use crate::document::{Document, Field};
+use crate::fault::NodeNames;
+use crate::probe::{ANY_NODE, Origin, Probe, Request};
+use crate::step::Action;
 
 pub const MOST_NODES: usize = 50;
 /// How long probing continues after the last step, unless the file has a `duration`.
@@ -22,16 +23,35 @@ const KEYS: [&str; 9] =
 const PROBE_KEYS: [&str; 11] =
     ["name", "http", "tcp", "dns", "command", "host", "expect", "from", "every", "timeout", "budget"];
 
+/// The cluster that a file is read for.
+#[derive(Debug, Clone)]
+pub struct Site {
+    pub nodes: NodeNames,
+    /// The address ranges of pods and Services.
+    pub ranges: Vec<Ipv4Net>,
+    /// The binary that runs `skein` steps, if there is one.
+    pub skein: Option<PathBuf>,
+}
+
 #[derive(Debug, Clone)]
 pub struct Scenario {
     pub name: String,
     pub nodes: usize,
-    pub images: Vec<Image>,
+    /// Each with its line.
+    pub images: Vec<(usize, Image)>,
     /// The `setup` commands, then the manifests.
-    pub setup: Vec<Action>,
+    pub setup: Vec<Step>,
     pub probes: Vec<(Probe, Budget)>,
-    pub timeline: Vec<(Duration, Action)>,
+    pub timeline: Vec<Step>,
     pub duration: Duration,
+}
+
+#[derive(Debug, Clone)]
+pub struct Step {
+    pub line: usize,
+    /// Zero before the timeline.
+    pub at: Duration,
+    pub action: Action,
 }
 
 #[derive(Debug, Clone)]
@@ -48,44 +68,53 @@ pub enum FileError {
     Invalid { path: PathBuf, error: YamlError },
 }
 
+impl Site {
+    /// A test cluster, which gets as many nodes as the file asks for.
+    pub fn testbed(skein: Option<PathBuf>) -> Site {
+        Site { nodes: NodeNames::Numbered, ranges: "10.42.0.0/15".parse().into_iter().collect(), skein }
+    }
+}
+
 impl Scenario {
-    pub fn read(path: &Path) -> Result<Scenario, FileError> {
+    pub fn read(path: &Path, site: &Site) -> Result<Scenario, FileError> {
         let unreadable = |source| FileError::Read { path: path.to_owned(), source };
         let text = read_text(path).map_err(unreadable)?;
         let absolute = std::path::absolute(path).map_err(unreadable)?;
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        Scenario::parse(&text, &name, absolute.parent().unwrap_or(Path::new("/")))
+        Scenario::parse(&text, &name, absolute.parent().unwrap_or(Path::new("/")), site)
             .map_err(|error| FileError::Invalid { path: path.to_owned(), error })
     }
 
     /// Paths in the text are relative to `base`.
-    pub fn parse(text: &str, default_name: &str, base: &Path) -> Result<Scenario, YamlError> {
+    pub fn parse(text: &str, default_name: &str, base: &Path, site: &Site) -> Result<Scenario, YamlError> {
         let document = Document::parse(text)?;
         let root = document.root();
         root.only(&KEYS)?;
-        let nodes = root.optional("nodes", node_count)?.unwrap_or(3);
+        let nodes = node_count(&root, site)?;
+        let first = |field: &Field<'_>, action| Step { line: field.line(), at: Duration::ZERO, action };
         let mut setup = Vec::new();
         for field in root.list("setup") {
             if !field.text()?.starts_with("skein ") {
                 return Err(field.error("setup takes only skein commands: start the line with 'skein', or move it to the timeline"));
             }
-            setup.push(action(&field, base, nodes)?);
+            setup.push(first(&field, action(&field, base, site, nodes)?));
         }
         for field in root.list("manifests") {
-            setup.push(manifest(&field, base, &field.text()?)?);
+            setup.push(first(&field, manifest(&field, base, &field.text()?)?));
         }
-        let (timeline, most_nodes) = timeline(&root, base, nodes)?;
-        let last = timeline.last().map_or(Duration::ZERO, |(at, _)| *at);
+        let (timeline, most_nodes) = timeline(&root, base, site, nodes)?;
+        let last = timeline.last().map_or(Duration::ZERO, |step| step.at);
         let duration = root.optional("duration", |field| match field.duration()? {
             duration if duration > last => Ok(duration),
             _ => Err(field.error("the duration must be later than the last step of the timeline")),
         })?;
+        let image = |field: &Field<'_>| Ok((field.line(), image(field, base)?));
         Ok(Scenario {
             name: root.optional("name", Field::text)?.unwrap_or_else(|| default_name.to_owned()),
             nodes,
-            images: root.list("images").iter().map(|field| image(field, base)).collect::<Result<_, _>>()?,
+            images: root.list("images").iter().map(image).collect::<Result<_, YamlError>>()?,
             setup,
-            probes: probes(&root, base, most_nodes)?,
+            probes: probes(&root, base, site, most_nodes)?,
             timeline,
             duration: duration.unwrap_or(last + TAIL),
         })
@@ -108,9 +137,18 @@ fn read_text(path: &Path) -> std::io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-fn node_count(field: &Field<'_>) -> Result<usize, YamlError> {
-    let count = field.text()?.parse().ok().filter(|count| (1..=MOST_NODES).contains(count));
-    count.ok_or_else(|| field.error(format!("nodes must be a number from 1 to {MOST_NODES}")))
+fn node_count(root: &Field<'_>, site: &Site) -> Result<usize, YamlError> {
+    match (&site.nodes, root.get("nodes")) {
+        (NodeNames::Numbered, None) => Ok(3),
+        (NodeNames::Numbered, Some(field)) => {
+            let count = field.text()?.parse().ok().filter(|count| (1..=MOST_NODES).contains(count));
+            count.ok_or_else(|| field.error(format!("nodes must be a number from 1 to {MOST_NODES}")))
+        }
+        (NodeNames::Listed(names), Some(field)) if field.text()?.parse() != Ok(names.len()) => {
+            Err(field.error(format!("this cluster has {} nodes: remove 'nodes', or change it", names.len())))
+        }
+        (NodeNames::Listed(names), _) => Ok(names.len()),
+    }
 }
 
 fn image(field: &Field<'_>, base: &Path) -> Result<Image, YamlError> {
@@ -145,9 +183,10 @@ fn manifest(field: &Field<'_>, base: &Path, name: &str) -> Result<Action, YamlEr
 fn timeline(
     root: &Field<'_>,
     base: &Path,
+    site: &Site,
     mut nodes: usize,
-) -> Result<(Vec<(Duration, Action)>, usize), YamlError> {
-    let mut steps: Vec<(Duration, Action)> = Vec::new();
+) -> Result<(Vec<Step>, usize), YamlError> {
+    let mut steps: Vec<Step> = Vec::new();
     for field in root.list("timeline") {
         field.only(&["at", "do"]).map_err(|mut error| {
             error.message += "; inside braces, quote a step that contains a comma";
@@ -155,23 +194,23 @@ fn timeline(
         })?;
         let (at, what) = (field.required("at")?, field.required("do")?);
         let time = at.duration()?;
-        if steps.last().is_some_and(|(previous, _)| *previous > time) {
+        if steps.last().is_some_and(|previous| previous.at > time) {
             return Err(at.error("this step is earlier than the one before it: times count from the start"));
         }
-        steps.push((time, action(&what, base, nodes)?));
+        steps.push(Step { line: what.line(), at: time, action: action(&what, base, site, nodes)? });
         nodes += usize::from(what.text()? == "add");
     }
     Ok((steps, nodes))
 }
 
-fn action(field: &Field<'_>, base: &Path, nodes: usize) -> Result<Action, YamlError> {
+fn action(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Action, YamlError> {
     let text = field.text()?;
     if let Some(name) = text.strip_prefix("apply ") {
         return manifest(field, base, name.trim().trim_start_matches("-f ").trim());
     }
-    let action: Action = text.parse().map_err(|message: String| field.error(message))?;
+    let action = Action::parse(&text, &site.nodes).map_err(|message| field.error(message))?;
     if let Action::Skein(words) = &action
-        && is_unknown_command(&words[0])
+        && is_unknown_command(site, &words[0])
     {
         return Err(field.error(format!("unknown command 'skein {}': see 'skein help'", words[0])));
     }
@@ -182,23 +221,26 @@ fn action(field: &Field<'_>, base: &Path, nodes: usize) -> Result<Action, YamlEr
     if matches!(action, Action::Fault(_) | Action::Drain(_) | Action::Undrain(_)) {
         let words = text.split([' ', ',']).skip(1).filter(|word| word.starts_with(char::is_alphabetic));
         for word in words.filter(|word| !["leader", "follower", "random"].contains(word)) {
-            known_node(field, word, nodes)?;
+            known_node(field, word, site, nodes)?;
         }
     }
     Ok(action)
 }
 
 /// Asks the binary that the nodes will run, if there is one.
-fn is_unknown_command(word: &str) -> bool {
+fn is_unknown_command(site: &Site, word: &str) -> bool {
     let help = |skein| Command::new(skein).args([word, "--help"]).output().ok();
-    !word.starts_with('-') && find_skein().and_then(help).is_some_and(|help| !help.status.success())
+    !word.starts_with('-') && site.skein.as_ref().and_then(help).is_some_and(|help| !help.status.success())
 }
 
-fn known_node(field: &Field<'_>, name: &str, nodes: usize) -> Result<(), YamlError> {
-    if (1..=nodes).any(|number| name == format!("host{number}")) {
-        return Ok(());
-    }
-    Err(field.error(format!("unknown node '{name}': the nodes are host1 to host{nodes}")))
+fn known_node(field: &Field<'_>, name: &str, site: &Site, count: usize) -> Result<(), YamlError> {
+    let known = match &site.nodes {
+        NodeNames::Numbered if (1..=count).any(|number| name == format!("host{number}")) => return Ok(()),
+        NodeNames::Numbered => format!("host1 to host{count}"),
+        NodeNames::Listed(_) if site.nodes.contains(name) => return Ok(()),
+        NodeNames::Listed(names) => names.join(", "),
+    };
+    Err(field.error(format!("unknown node '{name}': the nodes are {known}")))
 }
 
 fn budget(field: &Field<'_>) -> Result<Budget, YamlError> {
@@ -212,12 +254,17 @@ fn budget(field: &Field<'_>) -> Result<Budget, YamlError> {
     }
 }
 
-fn probes(root: &Field<'_>, base: &Path, nodes: usize) -> Result<Vec<(Probe, Budget)>, YamlError> {
+fn probes(
+    root: &Field<'_>,
+    base: &Path,
+    site: &Site,
+    nodes: usize,
+) -> Result<Vec<(Probe, Budget)>, YamlError> {
     let none = Budget { total: Some(Duration::ZERO), longest: None };
     let default = root.optional("budget", budget)?.unwrap_or(none);
     let mut probes: Vec<(Probe, Budget)> = Vec::new();
     for field in root.list("probes") {
-        let probe = probe(&field, base, nodes)?;
+        let probe = probe(&field, base, site, nodes)?;
         if probes.iter().any(|(other, _)| other.name == probe.name) {
             return Err(field.error(format!("two probes are named '{}': give each a name", probe.name)));
         }
@@ -232,7 +279,7 @@ fn probes(root: &Field<'_>, base: &Path, nodes: usize) -> Result<Vec<(Probe, Bud
     Ok(probes)
 }
 
-fn probe(field: &Field<'_>, base: &Path, nodes: usize) -> Result<Probe, YamlError> {
+fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Probe, YamlError> {
     field.only(&PROBE_KEYS)?;
     let kinds: Vec<&str> =
         ["http", "tcp", "dns", "command"].into_iter().filter(|k| field.get(k).is_some()).collect();
@@ -251,8 +298,8 @@ fn probe(field: &Field<'_>, base: &Path, nodes: usize) -> Result<Probe, YamlErro
             return Err(stray.error(format!("'{key}' does not apply to a {kind} probe")));
         }
     }
-    if let Some(host) = request.host().filter(|host| is_node_name(host)) {
-        known_node(&target, host, nodes)?;
+    if let Some(host) = request.host().filter(|host| site.nodes.contains(host)) {
+        known_node(&target, host, site, nodes)?;
     }
     if let Some(host @ ("localhost" | "127.0.0.1")) = request.host() {
         return Err(target.error(format!("{host} is not a node: use {ANY_NODE}, a node's name or a Service")));
@@ -261,7 +308,7 @@ fn probe(field: &Field<'_>, base: &Path, nodes: usize) -> Result<Probe, YamlErro
         duration if duration >= Duration::from_millis(10) => Ok(duration),
         _ => Err(field.error("this must be at least 10ms")),
     };
-    let from = origin(field, &request)?;
+    let from = origin(field, &request, site)?;
     let every = Duration::from_millis(if from == Origin::Outside && kind != "command" { 100 } else { 500 });
     Ok(Probe {
         name: field.optional("name", Field::text)?.unwrap_or_else(|| kind.to_owned()),
@@ -273,19 +320,26 @@ fn probe(field: &Field<'_>, base: &Path, nodes: usize) -> Result<Probe, YamlErro
     })
 }
 
-fn origin(field: &Field<'_>, request: &Request) -> Result<Origin, YamlError> {
+fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, YamlError> {
     let external = |host: &str| match host.parse::<Ipv4Addr>() {
-        Ok(address) => !matches!(address.octets(), [10, 42 | 43, ..]),
-        Err(_) => host == ANY_NODE || is_node_name(host),
+        Ok(address) => !site.ranges.iter().any(|range| range.contains(address)),
+        Err(_) => host == ANY_NODE || site.nodes.contains(host),
     };
     let internal =
         matches!(request, Request::Dns { .. }) || request.host().is_some_and(|host| !external(host));
     let Some(from) = field.get("from") else {
         return Ok(if internal { Origin::Cluster } else { Origin::Outside });
     };
+    // Only a test cluster's clients have no DNS of their own.
+    let is_public = |host: &str| {
+        let is_name = host.contains('.') && host.parse::<Ipv4Addr>().is_err();
+        let is_service =
+            [".svc", ".cluster.local"].iter().any(|end| host.trim_end_matches('.').ends_with(end));
+        is_name && !is_service && matches!(site.nodes, NodeNames::Listed(_))
+    };
     match from.text()?.as_str() {
         "cluster" => Ok(Origin::Cluster),
-        "outside" if internal => {
+        "outside" if internal && !request.host().is_some_and(is_public) => {
             Err(from.error("this target exists only inside the cluster: use 'from: cluster'"))
         }
         "outside" => Ok(Origin::Outside),

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::probe::Prober;
-use super::session::{Session, is_ready, items, lock, repeat, text};
 use crate::clock;
+use crate::probe::Prober;
 use crate::report::{EventKind, terminal};
+use crate::session::{Session, is_ready, items, lock, repeat, text};
 
 const LEADER_PAUSE: Duration = Duration::from_millis(200);
 const PODS_PAUSE: Duration = Duration::from_millis(400);
@@ -114,7 +114,7 @@ impl Observer {
 
     fn look_at_pods(&self, session: &Session, moves: &mut Moves) {
         let Some(leader) = lock(&self.leader).clone() else { return };
-        let Ok(list) = session.json_within(&leader, &["get", "pods", "-A"], PODS_LIMIT) else { return };
+        let Ok(list) = session.cluster.pods(&leader, PODS_LIMIT) else { return };
         let pods = Pod::list(&list);
         for (old, new) in moves.advance(&pods).into_iter().filter(|(old, new)| old.node != new.node) {
             let text = format!("{}: {} → {}", new.workload, old.node, new.node);

@@ -3,25 +3,20 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::session::{Session, lock};
 use crate::clock;
-use crate::cluster::NodeState;
+use crate::cluster::{Cluster, NodeState};
 use crate::process::Output;
 use crate::report::Sample;
+use crate::session::{Session, lock};
 
 /// A host name that stands for each node in turn, like a load balancer with health checks.
 pub const ANY_NODE: &str = "any-node";
-/// Sets `$pid` to a process of the node's prober pod, or exits with [`NO_PROBER`]. The pod is entered with
-/// nsenter, because `skein exec` needs the agent, which a fault may have stopped.
-pub const FIND_PROBER: &str = "pid=; for p in /proc/[0-9]*; do if [ -e $p/root/testbed-prober ] && \
-    read -r name <$p/comm && [ \"$name\" = httpd ]; then pid=${p#/proc/}; break; fi; done; [ -n \"$pid\" ] || exit 77";
-const NO_PROBER: i32 = 77;
 const LONGEST_RESPONSE: usize = 8 << 20;
 const KEPT_CHARACTERS: usize = 160;
 const STATE_PAUSE: Duration = Duration::from_millis(25);
@@ -81,11 +76,11 @@ impl Probe {
         let named = session.cluster.nodes().into_iter().find(|node| node.name == host);
         let host = named.map_or(host.to_owned(), |node| node.address.to_string());
         let response = match self.from {
-            Origin::Outside => self.outside(session, &host).map_err(|error| match error.kind() {
+            Origin::Outside => self.outside(&session.cluster, &host).map_err(|error| match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => self.timed_out(),
                 _ => error.to_string(),
             }),
-            Origin::Cluster => self.inside(session, node, &host),
+            Origin::Cluster => self.inside(&session.cluster, node, &host),
         }?;
         match &self.expect {
             Some(expected) if !response.contains(expected) => {
@@ -99,55 +94,41 @@ impl Probe {
         format!("no response within {:?}", self.timeout)
     }
 
-    fn outside(&self, session: &Session, host: &str) -> io::Result<String> {
-        let outside = session.cluster.outside();
-        let address =
-            |port| host.parse::<Ipv4Addr>().map(|ip| SocketAddr::from((ip, port))).map_err(io::Error::other);
+    fn outside(&self, cluster: &dyn Cluster, host: &str) -> io::Result<String> {
+        let end = clock::now() + self.timeout;
+        let connect = |port: u16| {
+            // Nodes have IPv4 addresses, so a name's IPv4 address comes first.
+            let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+            cluster.connect(address.ok_or(io::ErrorKind::AddrNotAvailable)?, left(end)?)
+        };
         match &self.request {
-            Request::Http { port, path, header, .. } => {
-                let to = address(*port)?;
-                outside.within(|| get(to, header, path, self.timeout))?
-            }
-            Request::Tcp { port, .. } => {
-                outside.connect(address(*port)?, self.timeout).map(|_| String::new())
-            }
+            Request::Http { port, path, header, .. } => get(connect(*port)?, header, path, end),
+            Request::Tcp { port, .. } => connect(*port).map(|_| String::new()),
             Request::Dns { .. } => Err(io::Error::other("cluster DNS is not reachable from outside")),
             Request::Command { line, directory } => {
                 let (seconds, directory) =
                     (self.timeout.as_secs_f64().to_string(), directory.to_string_lossy());
-                let variables = session.cluster.client_environment();
-                let env = ["env", "-C", &directory].into_iter().chain(variables.iter().map(String::as_str));
-                let argv = env.chain(["timeout", "-s", "KILL", &seconds, "sh", "-c", line]);
-                self.result(outside.run(argv)?).map_err(io::Error::other)
+                let argv = ["env", "-C", &directory, "timeout", "-s", "KILL", &seconds, "sh", "-c", line];
+                self.result(cluster.run_outside(&argv)?).map_err(io::Error::other)
             }
         }
     }
 
-    fn inside(&self, session: &Session, node: &str, host: &str) -> Result<String, String> {
-        let command: Vec<String> = match &self.request {
-            Request::Http { port, path, header, .. } => {
-                let (header, url) = (format!("Host: {header}"), format!("http://{host}:{port}{path}"));
-                ["wget", "-qO-", "--header", &header, &url].map(String::from).into()
-            }
-            Request::Tcp { port, .. } => {
-                ["nc", host, &port.to_string(), "-e", "true"].map(String::from).into()
-            }
-            Request::Dns { name } => ["sh", "-c", LOOKUP, name].map(String::from).into(),
-            Request::Command { line, .. } => ["sh", "-c", line].map(String::from).into(),
+    fn inside(&self, cluster: &dyn Cluster, node: &str, host: &str) -> Result<String, String> {
+        let run = |argv: &[&str]| cluster.run_inside(node, argv, self.timeout);
+        let output = match &self.request {
+            Request::Http { port, path, header, .. } => run(&[
+                "wget",
+                "-qO-",
+                "--header",
+                &format!("Host: {header}"),
+                &format!("http://{host}:{port}{path}"),
+            ]),
+            Request::Tcp { port, .. } => run(&["nc", host, &port.to_string(), "-e", "true"]),
+            Request::Dns { name } => run(&["sh", "-c", LOOKUP, name, cluster.namespace()]),
+            Request::Command { line, .. } => run(&["sh", "-c", line]),
         };
-        let seconds = self.timeout.as_secs_f64();
-        let script = format!(
-            "{FIND_PROBER}; exec timeout -s KILL {seconds} nsenter -t $pid -m -n -p -r -w /bin/busybox \"$@\""
-        );
-        let argv: Vec<&str> =
-            ["sh", "-c", &script, "probe"].into_iter().chain(command.iter().map(String::as_str)).collect();
-        let output = session.cluster.run(node, &argv, b"", self.timeout + Duration::from_secs(5));
-        match output.map_err(|error| error.to_string())? {
-            output if output.code() == Some(NO_PROBER) => {
-                Err(format!("the prober pod is not running on {node}"))
-            }
-            output => self.result(output),
-        }
+        self.result(output.map_err(|error| error.to_string())?)
     }
 
     fn result(&self, output: Output) -> Result<String, String> {
@@ -159,24 +140,24 @@ impl Probe {
     }
 }
 
-/// Prints the addresses of the name `$0`, trying the search domains of a pod in the default namespace.
-const LOOKUP: &str = "for domain in '' .default.svc.cluster.local .svc.cluster.local; do \
+/// Prints the addresses of the name `$0`, trying the search domains of a pod in the namespace `$1`.
+const LOOKUP: &str = "for domain in '' .$1.svc.cluster.local .svc.cluster.local; do \
     case $0$domain in *.cluster.local | *.) ;; *) continue ;; esac; \
     nslookup -type=a \"$0$domain\" | sed -n '/^Name:/,$s/^Address: *//p' | grep . && exit; done; echo no address >&2; exit 1";
 
+fn left(end: Instant) -> io::Result<Duration> {
+    let left = end.checked_duration_since(clock::now()).filter(|left| !left.is_zero());
+    Ok(left.ok_or(io::ErrorKind::TimedOut)?)
+}
+
 /// The body of a response with a status below 400. HTTP/1.0 keeps the body free of chunk markers.
-fn get(to: SocketAddr, host: &str, path: &str, limit: Duration) -> io::Result<String> {
-    let end = clock::now() + limit;
-    let left = || {
-        end.checked_duration_since(clock::now()).filter(|left| !left.is_zero()).ok_or(io::ErrorKind::TimedOut)
-    };
-    let mut stream = TcpStream::connect_timeout(&to, left()?)?;
-    stream.set_write_timeout(Some(left()?))?;
+fn get(mut stream: TcpStream, host: &str, path: &str, end: Instant) -> io::Result<String> {
+    stream.set_write_timeout(Some(left(end)?))?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
     let (mut response, mut buffer) = (Vec::new(), [0; 4096]);
     while response.len() < LONGEST_RESPONSE {
-        stream.set_read_timeout(Some(left()?))?;
+        stream.set_read_timeout(Some(left(end)?))?;
         match stream.read(&mut buffer)? {
             0 => break,
             length => response.extend_from_slice(&buffer[..length]),
@@ -281,6 +262,7 @@ impl Prober {
     fn usable(&self, session: &Session) -> Vec<String> {
         let mut nodes = session.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
         nodes.retain(|node| Some(node) != self.avoided.as_ref());
+        nodes.retain(|node| self.probe.from == Origin::Outside || session.cluster.can_run_inside(node));
         lock(&self.in_service).retain(|node| nodes.contains(node));
         nodes
     }

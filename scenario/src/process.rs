@@ -10,11 +10,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::clock;
-use crate::wire::End;
 
 /// How long output may still trickle in from grandchildren after a command ended.
 const DRAIN: Duration = Duration::from_millis(500);
+
+/// How a process ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum End {
+    Code(i32),
+    Signal(i32),
+}
 
 /// A command that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +78,7 @@ impl fmt::Display for End {
 }
 
 /// Runs a command of the machine to its end, or kills it at the timeout. `name` describes it in errors.
-pub(crate) fn run(mut command: Command, name: String, input: &[u8], timeout: Duration) -> io::Result<Output> {
+pub fn run(mut command: Command, name: String, input: &[u8], timeout: Duration) -> io::Result<Output> {
     let (out, stdout) = Collector::pipe()?;
     let (err, stderr) = Collector::pipe()?;
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() }).stdout(out).stderr(err);
@@ -94,7 +102,7 @@ pub(crate) fn run(mut command: Command, name: String, input: &[u8], timeout: Dur
 
 /// Collects one stream of a command while it runs.
 #[derive(Debug)]
-pub(crate) struct Collector {
+pub struct Collector {
     bytes: Arc<Mutex<Vec<u8>>>,
     thread: JoinHandle<()>,
 }
@@ -109,7 +117,7 @@ impl Collector {
     pub fn of(stream: OwnedFd) -> io::Result<Collector> {
         let bytes = Arc::new(Mutex::new(Vec::new()));
         let filled = Arc::clone(&bytes);
-        let thread = clock::thread("testbed-output", move || {
+        let thread = clock::thread("output", move || {
             collect(File::from(stream), &filled);
         })?;
         Ok(Collector { bytes, thread })
@@ -143,7 +151,7 @@ fn collect(mut stream: File, bytes: &Mutex<Vec<u8>>) {
 }
 
 /// Feeds a command's standard input without waiting for it to read.
-pub(crate) fn feed(mut input: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
+pub fn feed(mut input: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
     // A command may end without reading all of it; its exit code tells.
-    clock::thread("testbed-input", move || drop(input.write_all(&bytes))).map(drop)
+    clock::thread("input", move || drop(input.write_all(&bytes))).map(drop)
 }

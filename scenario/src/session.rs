@@ -1,18 +1,19 @@
 //! A running cluster together with a run's clock, event log and interrupt flag.
 
-use std::io;
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{SigSet, Signal};
 use serde_json::Value;
 
 use crate::clock;
-use crate::cluster::{Cluster, ClusterError, NodeState};
+use crate::cluster::{Cluster, Failure, NodeState};
 use crate::process::CommandFailed;
 use crate::report::{Event, EventKind, terminal};
 
+/// The exit code for an invalid file or a failure before the first fault.
+pub const INVALID: u8 = 2;
 pub const INTERRUPTED: u8 = 130;
 pub const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
@@ -24,18 +25,19 @@ pub enum RunError {
     #[error("interrupted")]
     Interrupted,
     #[error(transparent)]
-    Cluster(#[from] ClusterError),
+    Cluster(#[from] Failure),
     #[error(transparent)]
     Command(#[from] CommandFailed),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-pub struct Session {
-    pub cluster: Cluster,
+/// A reference to the session of any cluster coerces to `&Session`.
+pub struct Session<C: ?Sized = dyn Cluster> {
     interrupted: Arc<AtomicBool>,
     begun: Instant,
     events: Mutex<Vec<Event>>,
+    pub cluster: C,
 }
 
 impl RunError {
@@ -44,22 +46,13 @@ impl RunError {
     }
 }
 
-/// A flag that Ctrl-C sets; a second one ends the process. Call this before any thread starts, so that all
-/// threads inherit the signal mask.
-pub fn on_interrupt() -> io::Result<Arc<AtomicBool>> {
-    let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM].into_iter().collect();
-    signals.thread_block()?;
-    let interrupted = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&interrupted);
-    clock::thread("signals", move || {
-        while signals.wait().is_ok() {
-            if flag.swap(true, Ordering::Relaxed) {
-                std::process::exit(i32::from(INTERRUPTED));
-            }
-            eprintln!("Stopping. Interrupt again to exit at once.");
-        }
-    })?;
-    Ok(interrupted)
+/// Handles Ctrl-C: the first one sets the flag, and the second ends the process.
+pub fn interrupt(flag: &AtomicBool) {
+    if flag.swap(true, Ordering::Relaxed) {
+        std::process::exit(i32::from(INTERRUPTED));
+    }
+    // The terminal may be gone.
+    let _ = writeln!(io::stderr(), "Stopping. Interrupt again to exit at once.");
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -97,11 +90,13 @@ pub fn repeat(stop: &AtomicBool, pause: Duration, mut work: impl FnMut()) {
     }
 }
 
-impl Session {
-    pub fn new(cluster: Cluster, interrupted: Arc<AtomicBool>) -> Session {
+impl<C: Cluster> Session<C> {
+    pub fn new(cluster: C, interrupted: Arc<AtomicBool>) -> Session<C> {
         Session { cluster, interrupted, begun: clock::now(), events: Mutex::default() }
     }
+}
 
+impl<C: Cluster + ?Sized> Session<C> {
     /// Makes now the time zero of the timeline.
     pub fn begin(&mut self) {
         terminal::print("The timeline starts.");
@@ -160,64 +155,5 @@ impl Session {
     pub fn nodes_in(&self, states: &[NodeState]) -> Vec<String> {
         let nodes = self.cluster.nodes().into_iter();
         nodes.filter(|node| states.contains(&node.state)).map(|node| node.name).collect()
-    }
-
-    /// The standard output of a command that must succeed.
-    pub fn ok(&self, node: &str, argv: &[&str]) -> Result<String, RunError> {
-        Ok(self.cluster.run(node, argv, b"", COMMAND_LIMIT)?.ok()?)
-    }
-
-    /// The output of `skein ARGS -o json` on a node.
-    pub fn json(&self, node: &str, args: &[&str]) -> Result<Value, RunError> {
-        self.json_within(node, args, COMMAND_LIMIT)
-    }
-
-    pub fn json_within(&self, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError> {
-        let argv = [&["skein"], args, &["-o", "json"]].concat();
-        let output = self.cluster.run(node, &argv, b"", limit)?.ok()?;
-        serde_json::from_str(&output)
-            .map_err(|error| RunError::expected(format!("JSON from `{}`", argv.join(" ")), error.to_string()))
-    }
-
-    /// The node to send commands to: the leader, or else any node with a running agent.
-    pub fn api_node(&self) -> Result<String, RunError> {
-        let running = self.nodes_in(&[NodeState::Running]);
-        let node =
-            self.cluster.leader().filter(|leader| running.contains(leader)).or(running.first().cloned());
-        node.ok_or_else(|| RunError::expected("a node with a running agent", "there is none"))
-    }
-
-    pub fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError> {
-        Ok(self.cluster.run(&self.api_node()?, &[&["skein"], args].concat(), stdin, limit)?.ok()?)
-    }
-
-    /// Keeps the agents' logs and what decides where a request goes, because the nodes are about to vanish.
-    pub fn keep_evidence(&self, directory: &std::path::Path) -> io::Result<()> {
-        const EVIDENCE: [&str; 9] = [
-            "skein cluster status",
-            "skein get pods -A -o wide",
-            "skein events -A",
-            "skein get endpointslices -A -o yaml",
-            "nft list table inet skein",
-            "ip -d addr",
-            "ip route show table all",
-            "ip neigh; bridge fdb",
-            "conntrack -L",
-        ];
-        let up = self.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
-        for node in self.cluster.nodes() {
-            if let Ok(log) = self.cluster.log(&node.name) {
-                std::fs::write(directory.join(format!("{}.log", node.name)), log)?;
-            }
-            if !up.contains(&node.name) {
-                continue;
-            }
-            let state = EVIDENCE.map(|line| {
-                let output = self.cluster.run(&node.name, &["sh", "-c", line], b"", Duration::from_secs(5));
-                format!("--- {line}\n{}\n", output.map_or_else(|e| e.to_string(), |o| o.stdout + &o.stderr))
-            });
-            std::fs::write(directory.join(format!("{}.txt", node.name)), state.concat())?;
-        }
-        Ok(())
     }
 }

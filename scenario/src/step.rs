@@ -3,12 +3,13 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::session::{COMMAND_LIMIT, RunError, Session};
-use crate::cluster::{Fault, NodeState};
+use crate::cluster::NodeState;
+use crate::fault::{Fault, NodeNames};
 use crate::report::{EventKind, timestamp};
+use crate::session::{RunError, Session};
 
 const STEP_LIMIT: Duration = Duration::from_secs(300);
 const DRAIN_LIMIT: &str = "2m";
@@ -27,28 +28,34 @@ pub enum Action {
     Skein(Vec<String>),
 }
 
-pub fn is_node_name(name: &str) -> bool {
-    name.strip_prefix("host").is_some_and(|number| number.parse::<usize>().is_ok())
-}
-
 impl FromStr for Action {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Action, String> {
+        Action::parse(text, &NodeNames::Numbered)
+    }
+}
+
+impl Action {
+    pub fn parse(text: &str, nodes: &NodeNames) -> Result<Action, String> {
         let words = split(text)?;
         let (verb, rest) = words.split_first().ok_or("the step is empty")?;
-        let is_target = |word: &str| is_node_name(word) || word.starts_with(char::is_alphabetic);
+        let is_target = |word: &str| nodes.contains(word) || word.starts_with(char::is_alphabetic);
         match (verb.as_str(), rest) {
             ("drain", [target]) if is_target(target) => Ok(Action::Drain(target.clone())),
-            ("undrain", [node]) if is_node_name(node) => Ok(Action::Undrain(node.clone())),
+            ("undrain", [node]) if nodes.contains(node) => Ok(Action::Undrain(node.clone())),
             ("rollout", [workload, ..]) if workload.contains('/') => Ok(Action::Rollout(rest.to_vec())),
             ("skein", [_, ..]) => Ok(Action::Skein(rest.to_vec())),
-            ("drain" | "undrain" | "rollout" | "skein" | "apply", _) => Err(format!(
-                "invalid step '{text}': use drain TARGET, undrain NODE, rollout KIND/NAME, apply FILE or skein ARGUMENTS"
+            ("isolate", [target]) if !target.contains(',') => {
+                let fault = Fault::parse(&format!("partition {target}"), nodes);
+                fault.map(Action::Fault).map_err(|error| format!("invalid step '{text}': {error}"))
+            }
+            ("isolate" | "drain" | "undrain" | "rollout" | "skein" | "apply", _) => Err(format!(
+                "invalid step '{text}': use isolate TARGET, drain TARGET, undrain NODE, rollout KIND/NAME, apply FILE or skein ARGUMENTS"
             )),
-            _ => text.parse().map(Action::Fault).map_err(|error: String| {
+            _ => Fault::parse(text, nodes).map(Action::Fault).map_err(|error| {
                 let others = if error.starts_with("unknown fault") {
-                    ", or drain, undrain, rollout, apply or skein"
+                    ", or isolate, drain, undrain, rollout, apply or skein"
                 } else {
                     ""
                 };
@@ -78,11 +85,11 @@ fn split(text: &str) -> Result<Vec<String>, String> {
 
 impl Action {
     /// Executes the step and records it. Returns the nodes that it affected.
-    pub fn execute(&self, session: &Session, rng: &mut impl Rng) -> Result<Vec<String>, RunError> {
+    pub fn execute(&self, session: &Session, rng: &mut StdRng) -> Result<Vec<String>, RunError> {
         let at_ms = session.now_ms();
         let maintain = |text: String, nodes: Vec<String>, args: &[&str]| {
             session.record(at_ms, EventKind::Maintenance, text, nodes.clone());
-            session.skein(args, b"", STEP_LIMIT).map(|_| nodes)
+            Ok(session.cluster.skein(args, STEP_LIMIT).map(|_| nodes)?)
         };
         match self {
             Action::Fault(fault) => {
@@ -123,7 +130,7 @@ impl Action {
             }
             Action::Apply { name, text } => {
                 session.record(at_ms, EventKind::Maintenance, format!("apply {name}"), Vec::new());
-                session.skein(&["apply", "-f", "-"], text.as_bytes(), COMMAND_LIMIT).map(|_| Vec::new())
+                Ok(session.cluster.apply(text).map(|()| Vec::new())?)
             }
         }
     }
@@ -136,7 +143,7 @@ pub fn failed(session: &Session, error: &RunError) -> String {
     format!("at {}: {message}", timestamp(session.now_ms()))
 }
 
-fn resolve(session: &Session, target: &str, rng: &mut impl Rng) -> Result<String, RunError> {
+fn resolve(session: &Session, target: &str, rng: &mut StdRng) -> Result<String, RunError> {
     let (mut nodes, leader) = (session.nodes_in(&[NodeState::Running]), session.cluster.leader());
     match target {
         "leader" => nodes.retain(|node| Some(node) == leader.as_ref()),

@@ -6,7 +6,6 @@
 mod delay;
 mod driver;
 mod error;
-mod fault;
 pub mod forward;
 mod inject;
 mod namespaces;
@@ -14,7 +13,6 @@ mod network;
 mod nodes;
 mod proxy;
 mod qemu;
-mod status;
 mod system;
 
 use std::fs;
@@ -32,10 +30,9 @@ use serde_json::Value;
 pub use driver::DriverKind;
 pub(crate) use driver::lock;
 pub use error::ClusterError;
-pub use fault::{Fault, Group, Percent, Port, Span, Target};
-pub use inject::Applied;
 pub use namespaces::shell_in;
-pub use status::{NodeState, NodeStatus};
+pub use scenario::cluster::{Applied, NodeState, NodeStatus};
+pub use scenario::fault::{Fault, Group, Percent, Port, Span, Target};
 pub use system::System;
 
 use crate::bed::{Bed, BedConfig, BedError, MOST_HOSTS, OUTSIDE};

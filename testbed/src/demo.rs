@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{ClusterConfig, DriverKind};
 use crate::images::{self, Images};
-use crate::scenario::session::{INTERRUPTED, RunError as DemoError, Session, on_interrupt};
+use crate::scenario::session::{INTERRUPTED, OnNodes, RunError as DemoError, Session, on_interrupt};
 use cluster::Cluster;
 use console::Console;
 use transcript::Transcript;

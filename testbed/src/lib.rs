@@ -19,13 +19,12 @@ pub mod lend;
 mod namespace;
 pub mod outside;
 pub mod playground;
-pub mod process;
-pub mod report;
 pub mod scenario;
 pub mod small_image;
 mod sys;
 pub mod wire;
 
+pub use ::scenario::{process, report};
 pub use bed::{Bed, BedConfig, BedError};
 pub use host::{Host, HostError, Kind};
 pub use outside::Outside;

@@ -3,17 +3,12 @@
 
 mod checks;
 mod deploy;
-mod document;
-mod file;
 mod nemesis;
-mod observer;
 mod plan;
 mod play;
-pub(crate) mod probe;
 mod pushes;
 mod sabotage;
 pub(crate) mod session;
-mod step;
 mod workloads;
 
 use std::path::{Path, PathBuf};
@@ -21,19 +16,22 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{fs, io};
 
+use scenario::checks::Budget;
+use scenario::document;
+use scenario::file::{MOST_NODES, Scenario, Site, Step};
+use scenario::play::{Outcome, RESULTS, report};
+use scenario::session::INVALID;
+use scenario::step::Action;
+
 use crate::bed::{self, BedError};
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind};
-use crate::report::{Report, html, terminal};
-use file::{MOST_NODES, Scenario};
-use play::{Chaos, Outcome};
+use crate::report::terminal;
+use play::Chaos;
 use sabotage::Sabotage;
-use session::{INTERRUPTED, RunError, Session};
+use session::{INTERRUPTED, OnNodes, RunError, Session};
 
-/// The exit code for an invalid file or a failure before the first fault.
-const INVALID: u8 = 2;
 const WEB: &str = include_str!("../../examples/scenarios/apps/web.yaml");
 const DEFAULT_SCENARIO: &str = "probes: [{name: web, http: 'http://any-node:30080/'}]";
-const RESULTS: [&str; 3] = ["report.json", "report.html", "histories.json"];
 
 #[derive(Debug, clap::Args)]
 pub struct RunArgs {
@@ -107,7 +105,7 @@ fn invalid(error: impl std::fmt::Display) -> ExitCode {
 
 /// Plays a scenario. Exits with 0 if it held, 1 if it did not, and 2 if it could not start.
 pub fn run(args: &RunArgs) -> ExitCode {
-    let scenario = match Scenario::read(&args.file) {
+    let scenario = match Scenario::read(&args.file, &Site::testbed(bed::find_skein())) {
         Ok(scenario) => scenario,
         Err(error) => return invalid(error),
     };
@@ -121,12 +119,15 @@ pub fn run(args: &RunArgs) -> ExitCode {
 
 /// Plays a random plan, with the exit codes of [`run`].
 pub fn chaos(args: &ChaosArgs) -> ExitCode {
+    let site = Site::testbed(bed::find_skein());
     let scenario = match &args.file {
-        Some(path) => Scenario::read(path).map_err(invalid),
-        None => Scenario::parse(DEFAULT_SCENARIO, "web", Path::new("/")).map_err(invalid).map(|scenario| {
-            let web = step::Action::Apply { name: "the built-in web application".into(), text: WEB.into() };
-            Scenario { setup: vec![web], ..scenario }
-        }),
+        Some(path) => Scenario::read(path, &site).map_err(invalid),
+        None => {
+            Scenario::parse(DEFAULT_SCENARIO, "web", Path::new("/"), &site).map_err(invalid).map(|scenario| {
+                let action = Action::Apply { name: "the built-in web application".into(), text: WEB.into() };
+                Scenario { setup: vec![Step { line: 1, at: Duration::ZERO, action }], ..scenario }
+            })
+        }
     };
     let mut scenario = match scenario {
         Ok(scenario) => scenario,
@@ -157,7 +158,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
     let chaos = Chaos {
         seed,
         duration: args.minutes,
-        budget: checks::Budget { total: args.max_total_outage, longest: args.max_outage },
+        budget: Budget { total: args.max_total_outage, longest: args.max_outage },
         sabotage: &args.sabotage,
         skew_ms,
     };
@@ -182,21 +183,8 @@ fn conduct(
         return ExitCode::from(INTERRUPTED);
     }
     let directory = directory.canonicalize().unwrap_or(directory);
-    let passed = play(&mut session).and_then(|outcome| {
-        let nodes = session.cluster.nodes().into_iter().map(|node| node.name).collect();
-        let Outcome { duration_ms, probes, checks, histories } = outcome;
-        let report = Report::new(&scenario.name, seed, nodes, duration_ms, session.events(), probes, checks);
-        let report = Report { interrupted: session.is_interrupted(), ..report };
-        terminal::summary(&report);
-        let json = serde_json::to_string_pretty(&report).map_err(io::Error::other)?;
-        let contents = [json + "\n", html::render(&report), histories.to_string()];
-        RESULTS
-            .iter()
-            .zip(contents)
-            .try_for_each(|(name, content)| fs::write(directory.join(name), content))?;
-        terminal::print(&format!("report: {}", directory.join("report.html").display()));
-        Ok(report.passed)
-    });
+    let passed = play(&mut session)
+        .and_then(|outcome| Ok(report(&session, &scenario.name, seed, outcome, &directory)?));
     if session.is_interrupted() {
         return ExitCode::from(INTERRUPTED);
     }

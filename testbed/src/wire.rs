@@ -6,6 +6,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::path::PathBuf;
 
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+pub use scenario::process::End;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -63,13 +64,6 @@ pub enum Report {
     AgentStarted { pid: i32 },
     AgentNotStarted { reason: String },
     AgentExited { pid: i32, end: End },
-}
-
-/// How a process ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum End {
-    Code(i32),
-    Signal(i32),
 }
 
 /// Sends one message with descriptors, which the sender keeps.

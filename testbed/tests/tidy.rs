@@ -24,10 +24,22 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("runtime", &["images"]),
     ("control", &["api", "raft-store"]),
     ("agent", &["api", "raft-store", "netfabric", "ingress", "images", "runtime", "control"]),
-    ("cli", &["api", "agent", "runtime"]),
+    ("scenario", &["api"]),
+    ("cli", &["api", "agent", "runtime", "scenario"]),
     (
         "testbed",
-        &["api", "raft-store", "netfabric", "ingress", "images", "runtime", "control", "agent", "cli"],
+        &[
+            "api",
+            "raft-store",
+            "netfabric",
+            "ingress",
+            "images",
+            "runtime",
+            "control",
+            "agent",
+            "scenario",
+            "cli",
+        ],
     ),
 ];
 

@@ -14,7 +14,7 @@ fn the_shipped_scenarios_are_valid() {
     let files: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "yaml")).collect();
     assert_eq!(files.len(), 6);
     for path in files {
-        assert!(!Scenario::read(&path).unwrap().timeline.is_empty());
+        assert!(!Scenario::read(&path, &Site::testbed(None)).unwrap().timeline.is_empty());
     }
 }
 
@@ -46,7 +46,8 @@ fn errors_name_their_line() {
         ("  - http: http://web/", 3, "two probes"),
         ("---\nkind: Pod", 4, "one YAML document"),
     ] {
-        let error = Scenario::parse(&format!("{PROBES}{text}\n"), "test", &examples()).unwrap_err();
+        let error = Scenario::parse(&format!("{PROBES}{text}\n"), "test", &examples(), &Site::testbed(None))
+            .unwrap_err();
         assert!(error.line == line && error.message.contains(message), "{text}: {error}");
     }
 }
@@ -54,7 +55,10 @@ fn errors_name_their_line() {
 #[test]
 fn a_step_can_name_a_node_that_an_earlier_step_added() {
     let text = format!("{PROBES}timeline:\n- {{at: 0, do: add}}\n- {{at: 1m30s, do: kill host4}}");
-    assert_eq!(Scenario::parse(&text, "test", &examples()).unwrap().duration, Duration::from_secs(100));
+    assert_eq!(
+        Scenario::parse(&text, "test", &examples(), &Site::testbed(None)).unwrap().duration,
+        Duration::from_secs(100)
+    );
 }
 
 #[test]
@@ -63,7 +67,7 @@ fn files_saved_on_windows_are_read() {
     for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
-        let scenario = Scenario::read(file.path()).unwrap();
+        let scenario = Scenario::read(file.path(), &Site::testbed(None)).unwrap();
         let origins: Vec<_> = scenario.probes.iter().map(|(probe, _)| probe.from).collect();
         assert_eq!((scenario.name.as_str(), origins), ("café", vec![Origin::Outside, Origin::Cluster]));
     }

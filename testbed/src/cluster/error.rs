@@ -4,7 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::status::NodeState;
+use scenario::cluster::NodeState;
+
 use crate::bed::BedError;
 use crate::host::HostError;
 use crate::namespace::ToolError;

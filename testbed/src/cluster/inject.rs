@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use serde::{Deserialize, Serialize};
+use scenario::cluster::Applied;
+use scenario::cluster::NodeState::{self, AgentStopped, Down, Paused, Running};
+use scenario::fault::{Fault, Group, Target};
 
 use super::driver::{TIMEOUT, lock};
 use super::error::ClusterError;
-use super::fault::{Fault, Group, Target};
 use super::network::Cut;
 use super::nodes::{FILLER, Node, Nodes};
-use super::status::NodeState::{self, AgentStopped, Down, Paused, Running};
 use crate::host::Host;
 
 const AWAKE: &[NodeState] = &[Running, AgentStopped];
@@ -19,14 +19,6 @@ const POWERED: &[NodeState] = &[Running, AgentStopped, Paused];
 const STOPPED: &[NodeState] = &[Down, AgentStopped];
 const PRESENT: &[NodeState] = &[Running, AgentStopped, Paused, Down];
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// A fault that was applied.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applied {
-    /// The fault with its targets resolved, such as "kill host2".
-    pub description: String,
-    pub nodes: Vec<String>,
-}
 
 impl Nodes {
     pub fn inject(&self, fault: &Fault, rng: &mut impl Rng) -> Result<Applied, ClusterError> {

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 
+use scenario::fault::{Percent, Port, Span};
+
 use super::delay::DelayLine;
 use super::driver::lock;
 use super::error::ClusterError;
-use super::fault::{Percent, Port, Span};
 use crate::bed::Bed;
 use crate::bed::switch::OUTSIDE_PORT;
 use crate::namespace;

@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use scenario::cluster::{NodeState, NodeStatus};
+use scenario::fault::Span;
 use serde_json::Value;
 
 use super::driver::{AGENT_SOCKET, Driver, TIMEOUT, lock};
 use super::error::ClusterError;
-use super::fault::Span;
 use super::network::Network;
-use super::status::{NodeState, NodeStatus};
 use crate::bed::Bed;
 use crate::clock;
 use crate::host::Host;

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use scenario::probe::{ANY_NODE, Probe};
+
 use super::DemoError;
 use super::cluster::{Cluster, Pod};
 use super::manifests::{self, KEYS, NODE_PORT, REDIS_HOST, WEB_REPLICAS};
-use crate::scenario::probe::{ANY_NODE, Probe};
+use crate::scenario::session::OnNodes;
 
 const ROLLOUT: Duration = Duration::from_secs(60);
 const ANSWER: Duration = Duration::from_secs(3);
@@ -98,7 +100,7 @@ pub fn web_probe() -> Probe {
 pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTreeSet<String>, DemoError> {
     let mut names = BTreeSet::new();
     for _ in 0..REQUESTS_PER_HOST {
-        let answer = web_probe().attempt(cluster, host);
+        let answer = web_probe().attempt(&cluster.session, host);
         match answer {
             Ok(name) if web.iter().any(|pod| pod.name == name) => names.insert(name),
             other => {

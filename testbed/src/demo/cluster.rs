@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::DemoError;
 use super::transcript::Transcript;
 use crate::images::Images;
-use crate::scenario::session::{COMMAND_LIMIT, Session, items};
+use crate::scenario::session::{COMMAND_LIMIT, OnNodes, Session, items};
 
 const JOIN: Duration = Duration::from_secs(30);
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use scenario::probe::Prober;
 
 use super::DemoError;
 use super::application::{Applications, answers_of, redis_keys, show, web_probe};
@@ -16,8 +17,7 @@ use super::timeline::{self, Moment, Timeline, Victim};
 use crate::clock;
 use crate::cluster::{Fault, Target};
 use crate::report::{ProbeResult, Sample, span};
-use crate::scenario::probe::Prober;
-use crate::scenario::session::StopOnDrop;
+use crate::scenario::session::{OnNodes, StopOnDrop};
 
 const AGENT_BACK: Duration = Duration::from_secs(10);
 const LEADER_MOVES: Duration = Duration::from_secs(60);
@@ -101,10 +101,12 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     let survivors: Vec<&str> = names.iter().map(String::as_str).filter(|host| *host != name).collect();
     let (prober, stop) = (Prober::new(web_probe(), Some(name.clone())), AtomicBool::new(false));
     // The prober counts failures only of nodes that it has seen in service.
-    prober.check(cluster).map_err(|error| DemoError::expected("responses from the survivors", error))?;
+    prober
+        .check(&cluster.session)
+        .map_err(|error| DemoError::expected("responses from the survivors", error))?;
     let (mut line, killed) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
-        scope.spawn(|| prober.run(cluster, &stop));
+        scope.spawn(|| prober.run(&cluster.session, &stop));
         cluster.sleep(QUIET)?;
         let (line, killed) = kill(cluster, applications, &name, &survivors, &prober)?;
         let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
@@ -224,7 +226,7 @@ fn kill(
 ) -> Result<(Timeline, u64), DemoError> {
     let pods = applications.web.iter().filter(|pod| pod.node == name).collect();
     cluster.transcript.step(&format!("{name}: network cut, then SIGKILL of everything"), || {
-        prober.wait_for_gap(cluster);
+        prober.wait_for_gap(&cluster.session);
         let killed_ms = cluster.now_ms();
         let victim = Victim { name, pods, killed: clock::now() };
         let line = clock::threads(|scope| {

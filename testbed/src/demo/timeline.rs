@@ -7,6 +7,7 @@ use super::DemoError;
 use super::cluster::{Cluster, Pod};
 use super::manifests::WEB_REPLICAS;
 use crate::clock;
+use crate::scenario::session::OnNodes;
 
 const PAUSE: Duration = Duration::from_millis(30);
 

@@ -2,24 +2,16 @@
 //! inconclusive, never successful.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::report::{Check, ProbeResult, span, timestamp};
+use crate::report::{Check, span, timestamp};
 
 const FEWEST_WRITES: usize = 10;
 const FEWEST_PUSHES: usize = 2;
 const FEWEST_CONTROLS: usize = 5;
 /// The longest time without a successful control that still counts as probing throughout.
 const LONGEST_BLIND_MS: u64 = 300_000;
-
-/// The outage that a probe may have.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Budget {
-    pub total: Option<Duration>,
-    pub longest: Option<Duration>,
-}
 
 /// Everything that the built-in workloads recorded.
 #[derive(Debug, Default, Serialize)]
@@ -87,33 +79,6 @@ pub struct Settling {
     pub at_ms: u64,
     pub took_ms: u64,
     pub problems: Vec<String>,
-}
-
-pub fn budget(probe: &ProbeResult, budget: Budget) -> Check {
-    let (mut parts, mut violations) = (Vec::new(), Vec::new());
-    let limits = [
-        ("total", probe.total_outage_ms, budget.total),
-        ("longest", probe.longest_outage_ms, budget.longest),
-    ];
-    for (what, measured, limit) in limits {
-        let Some(limit) = limit.map(|limit| limit.as_millis() as u64) else {
-            parts.push(format!("{what} outage {}", span(measured)));
-            continue;
-        };
-        parts.push(format!("{what} outage {} of {} allowed", span(measured), span(limit)));
-        if measured > limit || (limit == 0 && probe.failed > 0) {
-            let worst = probe.outages.iter().max_by_key(|outage| outage.to_ms - outage.from_ms);
-            let worst =
-                worst.map(|outage| format!("; worst at {}: {}", timestamp(outage.from_ms), outage.error));
-            violations.push(format!("the {what} outage exceeds the budget{}", worst.unwrap_or_default()));
-        }
-    }
-    Check::new(&format!("budget:{}", probe.name), parts.join(", "), violations, probe.requests > 1)
-}
-
-pub fn steps(count: usize, failures: Vec<String>, interrupted: bool) -> Check {
-    let end = if interrupted { ", then interrupted" } else { "" };
-    Check::new("steps", format!("{count} executed, {} failed{end}", failures.len()), failures, !interrupted)
 }
 
 /// `skew_ms` is how far the nodes' clocks may differ.

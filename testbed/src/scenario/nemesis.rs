@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use rand::rngs::StdRng;
+use scenario::observer::{Observer, Pod};
+use scenario::probe::Prober;
+use scenario::step::{self, Action};
 
 use super::checks::Settling;
 use super::deploy;
-use super::observer::{Observer, Pod};
 use super::plan::{self, Episode, Step, Victim};
-use super::probe::Prober;
-use super::session::{COMMAND_LIMIT, RunError, Session, items, lock, text};
-use super::step::Action;
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, items, lock, text};
 use super::workloads::Workloads;
 use crate::bed::MOST_HOSTS;
 use crate::cluster::NodeState;
@@ -49,7 +49,7 @@ impl Nemesis<'_> {
     pub fn tolerate(&mut self, result: Result<(), RunError>) -> Result<(), RunError> {
         match result {
             Err(RunError::Interrupted) => return Err(RunError::Interrupted),
-            Err(error) => self.failures.push(super::step::failed(self.session, &error)),
+            Err(error) => self.failures.push(step::failed(self.session, &error)),
             Ok(()) => {}
         }
         Ok(())

@@ -179,8 +179,9 @@ impl fmt::Display for Episode {
 mod tests {
     use std::collections::BTreeSet;
 
+    use scenario::step::Action;
+
     use super::*;
-    use crate::scenario::step::Action;
 
     #[test]
     fn the_seed_decides_the_plan() {

@@ -9,7 +9,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use super::session::{COMMAND_LIMIT, RunError, Session};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session};
 use crate::clock;
 use crate::cluster::NodeState;
 

@@ -2,7 +2,7 @@
 
 use super::checks::{Barrier, Histories};
 use super::pushes;
-use super::session::{COMMAND_LIMIT, RunError, Session, lock};
+use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, lock};
 use super::workloads::Workloads;
 use crate::cluster::NodeState;
 

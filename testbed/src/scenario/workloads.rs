@@ -1,15 +1,15 @@
 //! Drives the built-in workloads of a chaos run and records their histories. It judges nothing.
 
+use scenario::observer::{Observer, Pod};
+use scenario::probe::Probe;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::checks::{self, Barrier, Crossing, Histories, Holders, Instance};
-use super::observer::{Observer, Pod};
-use super::probe::{FIND_PROBER, Probe};
 use super::pushes::Registry;
-use super::session::{COMMAND_LIMIT, RunError, Session, items, lock, repeat, text};
+use super::session::{COMMAND_LIMIT, FIND_PROBER, OnNodes, RunError, Session, items, lock, repeat, text};
 use crate::clock;
 use crate::cluster::NodeState;
 

@@ -1,7 +1,7 @@
 //! Every checker passes a good history, fails a bad one, and is inconclusive about an empty one.
 
 use super::*;
-use crate::report::{Sample, Verdict};
+use crate::report::Verdict;
 
 const END_MS: u64 = 60_000;
 
@@ -83,21 +83,4 @@ fn too_little_data_is_inconclusive() {
     }
     let prober_died_early = isolation("policy", Barrier::Policy, &good().isolation, 3_600_000);
     assert_eq!(prober_died_early.verdict, Verdict::Inconclusive);
-}
-
-#[test]
-fn a_budget_limits_the_total_and_the_longest_outage() {
-    let sample = |second: u64| {
-        let result = if second % 2 == 1 { Err("refused".into()) } else { Ok(String::new()) };
-        Sample { at_ms: second * 1000, took_ms: 1, node: None, result }
-    };
-    let probe = ProbeResult::of("web", &[0, 1, 2, 3, 4].map(sample), 5000);
-    let verdict = |total: Option<u64>, longest: Option<u64>| {
-        let [total, longest] = [total, longest].map(|ms| ms.map(Duration::from_millis));
-        budget(&probe, Budget { total, longest }).verdict
-    };
-    assert_eq!(verdict(Some(2000), Some(1000)), Verdict::Passed);
-    assert_eq!(verdict(Some(1999), None), Verdict::Failed);
-    assert_eq!(verdict(None, Some(999)), Verdict::Failed);
-    assert_eq!(budget(&ProbeResult::of("web", &[], 0), Budget::default()).verdict, Verdict::Inconclusive);
 }

@@ -6,6 +6,7 @@ mod apply;
 mod auth;
 mod build;
 mod change;
+mod chaos;
 mod cluster;
 pub mod completion;
 mod console;
@@ -98,6 +99,9 @@ enum Command {
     /// Manage the cluster: status, voters, backups and recovery.
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    /// Rehearse node failures on this cluster.
+    #[command(subcommand)]
+    Chaos(chaos::Chaos),
     /// Show a summary of the cluster's nodes, pods and images.
     Info,
     /// Open the web console, served on this machine with your own rights.
@@ -279,6 +283,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Upgrade(upgrade) => upgrade.run(&client).await?,
         Command::Token(token) => token.run(&client).await?,
         Command::Cluster(cluster) => cluster.run(&client).await?,
+        Command::Chaos(chaos) => chaos.run(&client).await?,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,
         Command::Credential(credential) => credential.run(&client).await?,

@@ -13,7 +13,7 @@ use super::Skein;
 const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster commands",
-        "init join token cluster node cordon uncordon drain taint info doctor upgrade agent",
+        "init join token cluster node cordon uncordon drain taint info doctor chaos upgrade agent",
     ),
     ("Access commands", "user kubeconfig credential auth"),
     (
@@ -38,6 +38,8 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("join", &["192.0.2.11 --token TOKEN"]),
     ("console", &["", "--port 8001 --namespace shop"]),
     ("doctor", &["", "192.0.2.11"]),
+    ("chaos kill", &["host2 --for 1m"]),
+    ("chaos isolate", &["host2 --for 30s --yes"]),
     ("upgrade", &["skein_*.deb"]),
     ("kubeconfig", &["--merge", "--user jane --ttl 30d --default-namespace shop"]),
     ("credential revoke", &["3f9c2a7be01d4c56", "--user jane", "legacy"]),

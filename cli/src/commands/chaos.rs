@@ -1,0 +1,179 @@
+//! `skein chaos`: starts, lists and stops drills (docs/drills.md).
+//!
+//! The agents check, time and end a drill, so nothing depends on this process once it has started one.
+
+use std::io::IsTerminal;
+
+use api::skein_v1::{
+    Drill, DrillKind, DrillRequest, DrillResponse, DrillSettings, DrillStatus, MAX_DRILL_SECONDS,
+    StoppedDrills,
+};
+use clap::{Args, Subcommand, ValueEnum};
+use serde_json::json;
+
+use super::{CommandError, durations};
+use crate::client::{Client, escape};
+use crate::output;
+
+const DRILLS: &str = "/skein/v1/drills";
+
+#[derive(Debug, Subcommand)]
+pub enum Chaos {
+    /// Allow drills in this cluster.
+    Enable,
+    /// Refuse new drills.
+    Disable,
+    /// Simulate a power failure: isolate a node, and kill its pods and its agent.
+    Kill(Start),
+    /// Simulate a network failure: drop skein's traffic to and from a node.
+    Isolate(Start),
+    /// Simulate a crash of a node's agent. Its pods keep running.
+    StopAgent(Start),
+    /// Show whether drills are enabled, and list the running ones.
+    Status {
+        /// Output format.
+        #[arg(short = 'o', long = "output", value_enum)]
+        format: Option<StatusFormat>,
+    },
+    /// End drills early.
+    Stop {
+        /// The node whose drill to end [default: all nodes].
+        node: Option<String>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum StatusFormat {
+    Json,
+}
+
+#[derive(Debug, Args)]
+pub struct Start {
+    /// Name of the node.
+    node: String,
+    /// How long the drill lasts, at most 1h.
+    #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    seconds: u64,
+    /// Do not prompt for confirmation.
+    #[arg(short = 'y', long)]
+    yes: bool,
+    /// Start the drill even if the cluster loses its quorum.
+    #[arg(long)]
+    force: bool,
+}
+
+fn duration(text: &str) -> Result<u64, String> {
+    let seconds = durations::seconds(text)?;
+    (1..=MAX_DRILL_SECONDS).contains(&seconds).then_some(seconds).ok_or("a drill lasts from 1s to 1h".into())
+}
+
+impl Chaos {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            Chaos::Enable => set_enabled(client, true).await,
+            Chaos::Disable => set_enabled(client, false).await,
+            Chaos::Kill(start) => start.run(client, DrillKind::Kill).await,
+            Chaos::Isolate(start) => start.run(client, DrillKind::Isolate).await,
+            Chaos::StopAgent(start) => start.run(client, DrillKind::StopAgent).await,
+            Chaos::Status { format } => print_status(client, format).await,
+            Chaos::Stop { node } => {
+                let stopped = stop(client, node.as_deref()).await?;
+                for drill in &stopped {
+                    println!("Stopped the {} drill on {}.", drill.kind, drill.node);
+                }
+                if stopped.is_empty() {
+                    println!(
+                        "No drill is running{}.",
+                        node.map(|node| format!(" on {node}")).unwrap_or_default()
+                    );
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Start {
+    async fn run(self, client: &Client, kind: DrillKind) -> Result<(), CommandError> {
+        let Start { node, seconds, yes, force } = self;
+        let request = DrillRequest { kind, node, seconds, force, dry_run: false };
+        let effects = preview(client, &request).await?;
+        confirm(&format!("Drill: {kind} {} for {seconds}s", request.node), &effects, yes)?;
+        let Drill { node, .. } = start(client, &request).await?;
+        println!("Started. The drill ends in {seconds}s; to end it earlier, run 'skein chaos stop {node}'.");
+        Ok(())
+    }
+}
+
+/// Checks a request as [`start`] would, and returns its effects, one sentence each.
+pub async fn preview(client: &Client, request: &DrillRequest) -> Result<Vec<String>, CommandError> {
+    let request = DrillRequest { dry_run: true, ..request.clone() };
+    Ok(client.post::<DrillResponse>(DRILLS, &request).await?.effects)
+}
+
+/// Prints what will happen. Fails unless `yes` is set or the user agrees on a terminal.
+pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), CommandError> {
+    eprintln!("{title}");
+    for effect in effects {
+        eprintln!("  - {effect}");
+    }
+    match () {
+        () if yes => Ok(()),
+        () if !std::io::stdin().is_terminal() => {
+            Err(CommandError::Usage("cannot ask for confirmation without a terminal: add --yes".into()))
+        }
+        () if output::is_confirmed("This disrupts the cluster's workloads.")? => Ok(()),
+        () => Err(CommandError::Input("cancelled: no drill was started".into())),
+    }
+}
+
+/// Starts a drill. It is in effect when this returns, or a moment later if its node is the one that responds.
+pub async fn start(client: &Client, request: &DrillRequest) -> Result<Drill, CommandError> {
+    Ok(client.post::<DrillResponse>(DRILLS, request).await?.drill)
+}
+
+/// Whether drills are enabled, and the running ones.
+pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
+    Ok(client.fetch(DRILLS).await?)
+}
+
+/// Ends the drill on a node, or all drills, and returns those that were running.
+pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
+    let path = node.map_or(DRILLS.into(), |node| format!("{DRILLS}/{}", escape(node)));
+    let StoppedDrills { stopped, failures } = client.delete(&path).await?;
+    match failures.is_empty() {
+        true => Ok(stopped),
+        false => Err(CommandError::Incomplete(failures.join("\n"))),
+    }
+}
+
+async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {
+    let _: DrillSettings = client.put("/skein/v1/drill-settings", &DrillSettings { enabled }).await?;
+    println!("Drills are {}.", if enabled { "enabled" } else { "disabled" });
+    Ok(())
+}
+
+async fn print_status(client: &Client, format: Option<StatusFormat>) -> Result<(), CommandError> {
+    let status = list(client).await?;
+    if let Some(StatusFormat::Json) = format {
+        output::raw(&format!("{:#}\n", json!(status)));
+        return Ok(());
+    }
+    let setting = if status.enabled { "enabled" } else { "disabled" };
+    if status.drills.is_empty() {
+        println!("Drills are {setting}. None is running.");
+        return Ok(());
+    }
+    let row = |drill: &Drill| {
+        let [duration, remaining] =
+            [drill.seconds, drill.remaining_seconds].map(|seconds| format!("{seconds}s"));
+        vec![drill.node.clone(), drill.kind.to_string(), duration, remaining, drill.user.clone()]
+    };
+    let rows: Vec<_> = status.drills.iter().map(row).collect();
+    println!("Drills are {setting}.");
+    output::print(&output::layout(
+        &["NODE", "DRILL", "DURATION", "REMAINING", "USER"].map(String::from),
+        &rows,
+    ));
+    Ok(())
+}

@@ -154,12 +154,17 @@ impl Client {
         self.socket().is_none()
     }
 
-    /// The namespace of the kubeconfig's context.
-    pub fn namespace(&self) -> Option<&str> {
+    /// The kubeconfig's context, if the client uses one.
+    pub fn context(&self) -> Option<&kubeconfig::Context> {
         match &self.0 {
-            Transport::Remote(remote) => remote.context.namespace.as_deref(),
+            Transport::Remote(remote) => Some(&remote.context),
             _ => None,
         }
+    }
+
+    /// The namespace of the kubeconfig's context.
+    pub fn namespace(&self) -> Option<&str> {
+        self.context()?.namespace.as_deref()
     }
 
     /// Adds the remedy to an authentication or authorization error.

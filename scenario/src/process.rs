@@ -78,7 +78,12 @@ impl fmt::Display for End {
 }
 
 /// Runs a command of the machine to its end, or kills it at the timeout. `name` describes it in errors.
-pub fn run(mut command: Command, name: String, input: &[u8], timeout: Duration) -> io::Result<Output> {
+pub fn run(command: Command, name: String, input: &[u8], timeout: Duration) -> io::Result<Output> {
+    run_until(command, name, input, timeout, || false)
+}
+
+/// Like [`run`], but also kills the command once `is_cancelled` returns true.
+pub fn run_until(mut command: Command, name: String, input: &[u8], timeout: Duration, is_cancelled: impl Fn() -> bool) -> io::Result<Output> {
     let (out, stdout) = Collector::pipe()?;
     let (err, stderr) = Collector::pipe()?;
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() }).stdout(out).stderr(err);
@@ -89,8 +94,8 @@ pub fn run(mut command: Command, name: String, input: &[u8], timeout: Duration) 
     if let Some(pipe) = child.stdin.take() {
         feed(pipe, input.to_vec())?;
     }
-    let ended = clock::poll(timeout, Duration::from_millis(2), || child.try_wait().ok().flatten());
-    let timed_out = ended.is_none();
+    let look = || child.try_wait().ok().flatten().map(|_| false).or(is_cancelled().then_some(true));
+    let timed_out = clock::poll(timeout, Duration::from_millis(2), look).unwrap_or(true);
     if timed_out {
         child.kill()?;
     }

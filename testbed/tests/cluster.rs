@@ -125,6 +125,8 @@ mod released;
 mod restart_without_quorum;
 #[path = "cluster/rollouts.rs"]
 mod rollouts;
+#[path = "cluster/scenario_drills.rs"]
+mod scenario_drills;
 #[path = "cluster/secrets.rs"]
 mod secrets;
 #[path = "cluster/service_accounts.rs"]

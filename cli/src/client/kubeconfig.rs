@@ -32,8 +32,11 @@ const UNSUPPORTED: [&str; 10] = [
 ];
 
 /// How to reach a cluster, and as whom.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Context {
+    pub name: String,
+    /// The files that it was read from.
+    pub paths: Vec<PathBuf>,
     /// Names the context and its file, for messages.
     pub title: String,
     /// `HOST:PORT` of the kubeconfig's server, then of the other nodes.
@@ -143,6 +146,8 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     // Every node's certificate has this name, whatever address or tunnel leads to it.
     let server_name = cluster.text("tls-server-name").unwrap_or(pki::SERVER_NAME).to_string();
     Ok(Context {
+        name: name.into(),
+        paths: paths.into(),
         servers: servers(cluster).map_err(failed)?,
         server_name: server_name.try_into().map_err(|error| failed(invalid("tls-server-name", error)))?,
         tls: Arc::new(tls(roots, user, authorization.is_some()).map_err(failed)?),

@@ -68,12 +68,7 @@ impl Files {
         let mut found = Vec::new();
         for path in self.named.iter().chain(more) {
             for (name, bytes) in self.read(path, verb)? {
-                found.extend(api::manifest::parse(&bytes).into_iter().map(|manifest| match manifest {
-                    Ok(manifest) => object(&name, manifest, scope),
-                    Err(error) => {
-                        Err(ManifestError { source_name: name.clone(), message: error.to_string() })
-                    }
-                }));
+                found.extend(parse(&name, &bytes, scope));
             }
         }
         if found.is_empty() {
@@ -122,6 +117,15 @@ impl Files {
             |path: PathBuf| Ok((path.display().to_string(), std::fs::read(&path).map_err(failed(&path))?));
         inside.into_iter().map(read).collect()
     }
+}
+
+/// The objects of one file.
+pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Result<Object, ManifestError>> {
+    let objects = api::manifest::parse(bytes).into_iter().map(|manifest| match manifest {
+        Ok(manifest) => object(name, manifest, scope),
+        Err(error) => Err(ManifestError { source_name: name.into(), message: error.to_string() }),
+    });
+    objects.collect()
 }
 
 /// Parses a text that contains exactly one object.

@@ -86,6 +86,8 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
     roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
     let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let context = Context {
+        name: String::new(),
+        paths: Vec::new(),
         title: "test".into(),
         servers,
         server_name: pki::SERVER_NAME.try_into().unwrap(),

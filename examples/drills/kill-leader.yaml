@@ -1,0 +1,15 @@
+# For an installed cluster: skein chaos run kill-leader.yaml
+# It deploys a web server in a namespace of its own, kills the leader for 15 seconds, and deletes the namespace.
+# To test what already runs, remove `manifests` and the step that waits, and change the probe's URL.
+name: Kill the leader
+manifests: [web.yaml]
+probes:
+  - name: web
+    http: http://any-node:30089/
+    expect: hello from web
+timeline:
+  - {at: 2s, do: kill leader}
+  - {at: 10s, do: skein wait --for=condition=Available deployment/web -n chaos-example --timeout=20s}
+  - {at: 17s, do: start}
+duration: 25s
+budget: 5s

@@ -107,6 +107,8 @@ fn requests() -> Vec<Vec<u8>> {
         Request::NewEpoch { epoch: 2, members: "[]".into() },
         Request::Await { epoch: 1 << 33, instead_of: vec![1 << 32] },
         Request::Marks,
+        Request::StartDrill(b"{}".to_vec()),
+        Request::StopDrill { id: text() },
         Request::SignToken(b"{}".to_vec()),
         Request::Life { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
     ];

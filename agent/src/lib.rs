@@ -11,6 +11,7 @@ mod cluster;
 pub mod config;
 mod controllers;
 pub mod doctor;
+pub mod drills;
 mod events;
 #[doc(hidden)]
 pub mod fuzzing;

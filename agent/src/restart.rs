@@ -11,10 +11,15 @@ pub fn restart_soon(last: impl FnOnce() + Send + 'static) {
     clock::spawn(async {
         tokio::time::sleep(Duration::from_millis(300)).await;
         last();
-        let cause = exec_self();
-        error!(%cause, "the agent cannot restart itself; exiting so that its service manager restarts it");
-        std::process::exit(75);
+        restart_now();
     });
+}
+
+/// Re-executes the agent without notice, as if it had crashed and been restarted.
+pub fn restart_now() {
+    let cause = exec_self();
+    error!(%cause, "the agent cannot restart itself; exiting so that its service manager restarts it");
+    std::process::exit(75);
 }
 
 fn exec_self() -> std::io::Error {

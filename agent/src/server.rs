@@ -67,6 +67,7 @@ pub(crate) struct ApiServer {
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,
     pub monitor: Arc<crate::monitor::Monitor>,
+    pub drills: Arc<crate::drills::Drills>,
     pub passwords: Arc<Passwords>,
     pub authorizer: Authorizer,
     pub tokens: Tokens,

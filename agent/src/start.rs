@@ -1,6 +1,7 @@
 //! Agent startup: waits until the node creates or joins a cluster, then starts all drivers in order.
 
 mod creation;
+mod drill;
 mod host_network;
 mod leader;
 pub mod reset;
@@ -136,6 +137,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     identity::make_private_directory(&config.data)?;
     identity::make_private_directory(&config.run)?;
     let _lock = listen::claim(&config.socket()).await?;
+    drill::wait_for_end(&config).await;
     // Removes the remains of interrupted uploads.
     let _ = std::fs::remove_dir_all(config.data.join("uploads"));
     let state = State::default();

@@ -121,3 +121,15 @@ pub const PATH_PROBE_SPACING: Duration = ms(20);
 pub const READINESS: Duration = ms(2_000);
 /// Interval at which a node checks whether it has been removed.
 pub const REMOVAL_CHECK: Duration = ms(1_000);
+/// Timeout for a node to admit and prepare a drill.
+pub const DRILL_START: Duration = ms(15_000);
+/// How long a node has to confirm that its drill was stopped, which includes the start of its agent.
+pub const DRILL_STOP: Duration = ms(20_000);
+/// How long a new drill waits for the nodes whose drills have just ended.
+pub const DRILL_RETURN: Duration = ms(10_000);
+/// How long a drill's record outlives it if its node does not return.
+pub const DRILL_RECORD_GRACE: Duration = ms(30_000);
+/// How long listing or stopping drills waits for a quorum before it uses the local state.
+pub const DRILL_READ: Duration = ms(1_000);
+/// Interval at which a node in a drill checks whether it has ended.
+pub const DRILL_CHECK: Duration = ms(100);

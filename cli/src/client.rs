@@ -52,6 +52,13 @@ pub enum ClientError {
 }
 
 fn no_agent(path: &Path, cause: &std::io::Error) -> String {
+    let drill = path.parent().and_then(agent::drills::local::running).map(|own| own.current());
+    if let Some(drill) = drill.filter(|drill| drill.kind != api::skein_v1::DrillKind::Isolate) {
+        return format!(
+            "a drill has stopped the agent on this node for another {}s: use another node, or run 'skein chaos stop'",
+            drill.remaining_seconds
+        );
+    }
     let path = path.display();
     match cause.kind() {
         ErrorKind::PermissionDenied => format!(

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
@@ -25,6 +26,19 @@ const REQUEST: [u8; 10] = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
 const TIMEOUT: Duration = Duration::from_millis(100);
 /// The maximum number of frames that are read for a reply.
 const MAX_FRAMES: usize = 4096;
+
+static IS_SILENT: AtomicBool = AtomicBool::new(false);
+
+/// Stops or resumes all ARP that this process sends. Packet sockets bypass a drill's nftables rules.
+pub fn set_silent(is_silent: bool) {
+    IS_SILENT.store(is_silent, Relaxed);
+}
+
+fn send(socket: &impl AsRawFd, frame: &[u8], link: &LinkAddr) {
+    if !IS_SILENT.load(Relaxed) {
+        let _ = sendto(socket.as_raw_fd(), frame, link, MsgFlags::empty());
+    }
+}
 
 /// Sends gratuitous ARP for those addresses that are local. A lost announcement is covered by the next one.
 pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
@@ -83,7 +97,7 @@ pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
             links.find(|link| link.ifindex() == from.ifindex()).and_then(|link| Some((link, link.addr()?)))
         {
             let reply = [&frame[22..28], &mac, &REQUEST[..9], &[2], &mac, &wanted, &frame[22..32]].concat();
-            let _ = sendto(socket.as_raw_fd(), &reply, &link, MsgFlags::empty());
+            send(&socket, &reply, &link);
         }
     }
 }
@@ -124,5 +138,5 @@ fn request(socket: &Socket, link: &InterfaceAddress, sender: Ipv4Addr, target: I
     let Some(place) = link.address.as_ref().and_then(|address| address.as_link_addr()) else { return };
     let Some(mac) = place.addr() else { return };
     let frame = [&[0xff; 6][..], &mac, &REQUEST, &mac, &sender.octets(), &[0; 6], &target.octets()].concat();
-    let _ = sendto(socket.as_raw_fd(), &frame, place, MsgFlags::empty());
+    send(socket, &frame, place);
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::action::Condition;
 use crate::desired::Desired;
-use crate::table;
+use crate::{drill, table};
 use iptables::LEGACY;
 
 /// A chain counts as allowing our traffic if a rule's comment contains this text.
@@ -134,7 +134,7 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
     };
     let looked_at =
         matches!(found.family, "ip" | "inet" | LEGACY) && matches!(found.hook, "forward" | "input");
-    let ours = found.family == "inet" && found.table == table::NAME;
+    let ours = found.family == "inet" && [table::NAME, drill::TABLE].contains(&found.table);
     (looked_at && !ours).then_some(found)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! `plan` is a pure function from the `desired` and `observed` states to an ordered list of changes
 //! (`action`), which `kernel` applies. `fabric` is the driver that the agent uses. `table` is skein's
-//! nftables table, `dns` is the DNS server, `arp` announces addresses, and `overlap` checks whether a cluster's
+//! nftables table, `dns` is the DNS server, `arp` announces addresses, `drill` isolates the node, and `overlap` checks whether a cluster's
 //! ranges fit a host.
 //!
 //! Other programs' interfaces, routes and rules are never touched, a second pass changes nothing, and traffic
@@ -12,6 +12,7 @@ pub(crate) mod action;
 pub mod arp;
 pub(crate) mod desired;
 pub mod dns;
+pub mod drill;
 pub(crate) mod fabric;
 pub(crate) mod firewall;
 mod kernel;

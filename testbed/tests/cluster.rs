@@ -35,6 +35,8 @@ mod distribution;
 mod doctor;
 #[path = "cluster/drain.rs"]
 mod drain;
+#[path = "cluster/drills.rs"]
+mod drills;
 #[path = "cluster/exhaustion.rs"]
 mod exhaustion;
 #[path = "cluster/fabric.rs"]

@@ -117,6 +117,10 @@ pub enum Request {
     SignCredential { user: String, lifetime_s: u64 },
     /// Send the report at this path (`crate::monitor::Report`). Answered by `Usage`. From cluster version 5 on.
     Report(String),
+    /// Start a drill on the receiver (a `drills::Order`, JSON). Answered by `Drill`. From cluster version 5 on.
+    StartDrill(Vec<u8>),
+    /// End the receiver's drill if it has this ID. From cluster version 5 on.
+    StopDrill { id: String },
 }
 
 /// The kind of session that a client opens in a container.
@@ -247,6 +251,8 @@ pub enum Response {
     Leases(String),
     /// A service account token.
     Token(String),
+    /// The drill, or why it was not started, in JSON.
+    Drill(Vec<u8>),
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of

@@ -97,9 +97,38 @@ pub fn entries(view: &View) -> Vec<HistoryEntry> {
         .collect()
 }
 
+/// Adds an entry to a transaction, which then fails if the history has changed since `view`.
+pub fn append(
+    plan: TransactionBuilder,
+    view: &View,
+    event: &str,
+    node: &str,
+    detail: &str,
+) -> TransactionBuilder {
+    let stored = view.get(SUMMARY.as_bytes());
+    let mut summary: Summary =
+        stored.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default();
+    let time = api::duration::rfc3339(clock::wall());
+    let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
+    let plan = push(plan.expect_unchanged(SUMMARY, stored), &mut summary, &entry);
+    plan.put(SUMMARY, json!(summary).to_string())
+}
+
+/// Stores the next entry in place of the oldest.
+fn push(mut plan: TransactionBuilder, summary: &mut Summary, entry: &HistoryEntry) -> TransactionBuilder {
+    let key = |number: u64| format!("{ENTRIES}{number:020}");
+    plan = plan.put(&key(summary.recorded), json!(entry).to_string());
+    if let Some(oldest) = summary.recorded.checked_sub(KEPT) {
+        plan = plan.delete(&key(oldest));
+    }
+    summary.recorded += 1;
+    plan
+}
+
 /// Runs on the leader until the store stops.
 pub async fn run(cluster: &Cluster, epoch: Epoch) {
-    let mut updates = cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).membership();
+    let mut updates =
+        cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).key(SUMMARY).membership();
     let mut nodes = ObjectCache::of(Node::KIND, |node| {
         let problem = match Health::of(node) {
             Health::Healthy => "",
@@ -114,7 +143,10 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
         let view = updates.view();
         nodes.follow(&view, |_, _, _| {});
         if view.version() >= version::MONITORING && !record(cluster, epoch, &view, &nodes).await {
-            tokio::time::sleep(timing::REQUEST_DEADLINE).await;
+            // After a conflict with `append`, the retry must not miss a short-lived state.
+            if let Ok(Err(_)) = tokio::time::timeout(timing::REQUEST_DEADLINE, updates.changed()).await {
+                return;
+            }
         } else if updates.changed().await.is_err() {
             return;
         }
@@ -141,15 +173,11 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     if new == old {
         return true;
     }
-    let (time, key) = (api::duration::rfc3339(clock::wall()), |number: u64| format!("{ENTRIES}{number:020}"));
+    let time = api::duration::rfc3339(clock::wall());
     let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY, stored);
     for (event, node, detail) in changes(&old, &new) {
         let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };
-        plan = plan.put(&key(new.recorded), json!(entry).to_string());
-        if let Some(oldest) = new.recorded.checked_sub(KEPT) {
-            plan = plan.delete(&key(oldest));
-        }
-        new.recorded += 1;
+        plan = push(plan, &mut new, &entry);
     }
     cluster.store.transact(plan.put(SUMMARY, json!(new).to_string()).build(), Some(epoch)).await.is_ok()
 }

@@ -42,6 +42,7 @@ pub struct PeerServer {
     pub images: Arc<Images>,
     pub runtime: Arc<Runtime>,
     pub fabric: FabricHandle,
+    pub drills: Arc<crate::drills::Drills>,
     pub monitor: Arc<crate::monitor::Monitor>,
 }
 
@@ -156,6 +157,8 @@ async fn answer(
         ),
         Request::RunTestPods => return crate::doctor::serve_test_pods(cluster, &peers.fabric, send).await,
         Request::ConfirmLeases => crate::node::fencing::confirm(cluster, from).await,
+        Request::StartDrill(bytes) => peers.drills.handle_start(&bytes).await,
+        Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
         Request::Marks => consistency::own(&cluster.store).await,
         Request::NetworkFollows { revision } => draining::answer(&peers.fabric, revision).await,
         Request::Replace { signing_request, life, place, why } => {

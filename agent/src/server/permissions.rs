@@ -134,6 +134,10 @@ impl Asked {
             // Not `get`: a role that may read everything must not download the cluster's whole state.
             ("get", ["backup"]) => own("create", "cluster/backups"),
             ("get" | "update", ["backups"]) => own(verb, "cluster/backupschedule"),
+            ("get", ["drills"]) => own("list", "drills"),
+            ("create" | "delete", ["drills"]) => own(verb, "drills"),
+            ("delete", ["drills", name]) => own(verb, "drills").named("", name),
+            ("update", ["drill-settings"]) => own(verb, "cluster/drillsettings"),
             ("create", ["tokens"]) => own(verb, "cluster/jointokens"),
             ("create", ["users"]) => own(verb, "users"),
             ("update", ["users", name]) => own(verb, "users").named("", name),

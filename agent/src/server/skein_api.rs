@@ -4,6 +4,7 @@
 mod build;
 pub(crate) mod containers;
 mod credentials;
+mod drills;
 mod images;
 pub(crate) mod machine_usage;
 pub(crate) mod maintenance;
@@ -107,6 +108,11 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         }
         (Method::GET, ["nodes", name, "last-copies"]) => nodes::last_copies(&server.images, name).await,
         (Method::POST, ["nodes", name, "copy-images"]) => nodes::copy_images(&server.images, name).await,
+        (Method::GET, ["drills"]) => http::reply(200, &server.drills.status().await),
+        (Method::POST, ["drills"]) => drills::start(&server.drills, caller, request).await,
+        (Method::DELETE, ["drills"]) => drills::stop(&server.drills, caller, None).await,
+        (Method::DELETE, ["drills", name]) => drills::stop(&server.drills, caller, Some(name)).await,
+        (Method::PUT, ["drill-settings"]) => drills::configure(&server.drills, caller, request).await,
         (Method::PUT, ["voters"]) => maintenance::pin_voters(&cluster.store, request).await,
         (Method::POST, ["recover"]) => maintenance::recover(&server.recovery, request).await,
         (Method::GET, ["backup"]) => maintenance::download(cluster).await,

@@ -3,7 +3,6 @@
 //! The agent must be stopped. The reset fails if a container is still running.
 
 mod leaving;
-mod processes;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,17 +10,15 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use netfabric::{Fabric, FabricConfig};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use raft_store::{FileDisk, FileDiskError};
 use runtime::Runtime;
 
 use crate::config::Config;
 use crate::identity;
 use crate::identity::stores::Stores;
+use crate::node::processes::{self, PodProcess};
 use crate::server::listen::{self, ListenError};
 use crate::{clock, timing};
-use processes::PodProcess;
 
 /// How long killed processes may take to exit.
 const KILL_TIMEOUT_MS: u64 = 5_000;
@@ -134,21 +131,20 @@ async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetEr
 }
 
 /// Kills the matching processes of these pods, and waits until they have exited.
-async fn kill_all(uids: &BTreeSet<String>, matches: impl Fn(&PodProcess) -> bool) -> Result<(), ResetError> {
+pub(super) async fn kill_all(
+    uids: &BTreeSet<String>,
+    matches: impl Fn(&PodProcess) -> bool,
+) -> Result<(), ResetError> {
     let deadline = clock::millis() + KILL_TIMEOUT_MS;
     loop {
-        let pids: Vec<i32> =
-            processes::of_pods(uids).into_iter().filter(&matches).map(|process| process.pid).collect();
-        if pids.is_empty() {
+        let found: Vec<PodProcess> = processes::of_pods(uids).into_iter().filter(&matches).collect();
+        if found.is_empty() {
             return Ok(());
         }
         if clock::millis() > deadline {
-            return Err(ResetError::StillRunning { pids });
+            return Err(ResetError::StillRunning { pids: found.iter().map(|process| process.pid).collect() });
         }
-        for pid in pids {
-            // It may have exited since.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-        }
+        found.iter().for_each(PodProcess::kill);
         tokio::time::sleep(timing::RETRY_PAUSE).await;
     }
 }

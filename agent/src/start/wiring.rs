@@ -13,6 +13,7 @@ use crate::access::tokens::Tokens;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::drills::{self, Drills};
 use crate::identity::credential::Credential;
 use crate::identity::roster::Roster;
 use crate::identity::stores::Stores;
@@ -109,7 +110,7 @@ pub(super) async fn start(
         lifecycle,
     });
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
-    let server = Arc::new(api_server(&host, &keyring, &monitor));
+    let server = Arc::new(api_server(&host, &keyring, &monitor, &pings));
     let peers = PeerServer {
         cluster: cluster.clone(),
         keyring: keyring.clone(),
@@ -121,6 +122,7 @@ pub(super) async fn start(
         runtime: host.runtime.clone(),
         fabric: host.fabric.clone(),
         monitor: monitor.clone(),
+        drills: server.drills.clone(),
     };
 
     spawn(feed_candidates::run(store.clone(), roster.clone(), cluster.me(), suspects.clone()));
@@ -132,6 +134,7 @@ pub(super) async fn start(
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
+    spawn(drills::target::run(server.drills.clone()));
     spawn(backup::run(cluster.clone()));
     spawn(keyring::keeper::publish(keyring.clone()));
     spawn(members::renewal::run(keyring, credential));
@@ -161,7 +164,7 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(shutdown::run(host));
 }
 
-fn api_server(host: &PodHost, keyring: &KeyAccess, monitor: &Arc<Monitor>) -> ApiServer {
+fn api_server(host: &PodHost, keyring: &KeyAccess, monitor: &Arc<Monitor>, pings: &Arc<Pings>) -> ApiServer {
     let PodHost { cluster, objects, images, runtime, fabric, addresses, lifecycle, .. } = host;
     let access = PodAccess { cluster: cluster.clone(), objects: objects.clone(), runtime: runtime.clone() };
     let builder = Builder {
@@ -180,6 +183,7 @@ fn api_server(host: &PodHost, keyring: &KeyAccess, monitor: &Arc<Monitor>) -> Ap
         builder: Arc::new(builder),
         monitor: monitor.clone(),
         fabric: fabric.clone(),
+        drills: Arc::new(Drills::new(cluster.clone(), runtime.clone(), pings.clone())),
         passwords: Arc::default(),
         authorizer: Authorizer::new(cluster.store.clone()),
         tokens: Tokens::new(cluster.store.clone()),
@@ -242,7 +246,7 @@ fn open_store(
     Ok(store)
 }
 
-async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::Events), RunError> {
+pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::Events), RunError> {
     let settings = runtime::Config {
         data: config.data.clone(),
         run: config.run.clone(),

@@ -1,12 +1,15 @@
 //! Bodies of the routes for drills: failures that an operator causes on a node for a limited time.
 
 use std::fmt;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The longest duration of a drill.
 pub const MAX_DRILL_SECONDS: u64 = 3_600;
+/// A drill takes effect this long after its node has accepted it, so that the response still arrives.
+pub const DRILL_DELAY: Duration = Duration::from_millis(500);
 
 /// The failure that a drill causes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +69,7 @@ pub struct Drill {
     /// Who started it.
     pub user: String,
     pub seconds: u64,
-    /// By the clock of the node that accepted the request. The drill's node times it with its own kernel.
+    /// When its node accepted it, by that node's wall clock. The end does not depend on this clock.
     pub started: Timestamp,
     /// Whether it was started although the cluster loses its quorum.
     #[serde(default)]

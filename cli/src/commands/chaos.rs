@@ -3,25 +3,30 @@
 //! The agents check, time and end a drill, so nothing depends on this process once it has started one.
 
 use std::io::IsTerminal;
+use std::path::Path;
+use std::time::Duration;
 
+use ::agent::drills::local;
 use api::skein_v1::{
-    Drill, DrillKind, DrillRequest, DrillResponse, DrillSettings, DrillStatus, MAX_DRILL_SECONDS,
-    StoppedDrills,
+    DRILL_DELAY, Drill, DrillKind, DrillRequest, DrillResponse, DrillSettings, DrillStatus,
+    MAX_DRILL_SECONDS, StoppedDrills,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 
 use super::{CommandError, durations};
-use crate::client::{Client, escape};
+use crate::client::{Client, ClientError, escape};
 use crate::output;
 
 const DRILLS: &str = "/skein/v1/drills";
+/// How long the local agent has to respond before its node's drill is handled without it.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Subcommand)]
 pub enum Chaos {
     /// Allow drills in this cluster.
     Enable,
-    /// Refuse new drills.
+    /// Refuse new drills. Running ones continue.
     Disable,
     /// Simulate a power failure: isolate a node, and kill its pods and its agent.
     Kill(Start),
@@ -108,7 +113,7 @@ impl Start {
 /// Checks a request as [`start`] would, and returns its effects, one sentence each.
 pub async fn preview(client: &Client, request: &DrillRequest) -> Result<Vec<String>, CommandError> {
     let request = DrillRequest { dry_run: true, ..request.clone() };
-    Ok(client.post::<DrillResponse>(DRILLS, &request).await?.effects)
+    Ok(client.post::<DrillResponse>(DRILLS, &request).await.map_err(explain)?.effects)
 }
 
 /// Prints what will happen. Fails unless `yes` is set or the user agrees on a terminal.
@@ -127,20 +132,71 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
     }
 }
 
-/// Starts a drill. It is in effect when this returns, or a moment later if its node is the one that responds.
+/// Starts a drill, and returns when it takes effect.
 pub async fn start(client: &Client, request: &DrillRequest) -> Result<Drill, CommandError> {
-    Ok(client.post::<DrillResponse>(DRILLS, request).await?.drill)
+    let DrillResponse { drill, .. } = client.post(DRILLS, request).await.map_err(explain)?;
+    tokio::time::sleep(DRILL_DELAY).await;
+    Ok(drill)
 }
 
 /// Whether drills are enabled, and the running ones.
 pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
-    Ok(client.fetch(DRILLS).await?)
+    if let Some((_, drill)) = drill_without_agent(client).await {
+        output::warn("the agent on this node is not running, so only this node's drill is listed");
+        return Ok(DrillStatus { enabled: true, drills: vec![drill] });
+    }
+    client.fetch(DRILLS).await.map_err(explain)
+}
+
+/// This machine's run directory and drill, if the client's agent does not respond.
+async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
+    let run = client.socket()?.parent()?;
+    local::running(run)?;
+    match tokio::time::timeout(AGENT_TIMEOUT, client.poll("/version")).await {
+        Ok(Ok(_)) => None,
+        _ => Some((run, local::running(run)?.current())),
+    }
+}
+
+/// An older agent does not have the routes.
+fn explain(error: ClientError) -> CommandError {
+    match error.code() {
+        Some(404) => CommandError::Conflict(
+            "drills need cluster version 5: upgrade every node with 'skein upgrade'".into(),
+        ),
+        _ => error.into(),
+    }
 }
 
 /// Ends the drill on a node, or all drills, and returns those that were running.
 pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
+    let own = drill_without_agent(client).await;
+    let Some((run, drill)) = own.filter(|(_, drill)| node.is_none_or(|node| node == drill.node)) else {
+        return stop_through_agent(client, node).await;
+    };
+    let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_claimed);
+    local::end(run)
+        .map_err(|error| CommandError::Environment(format!("cannot end this node's drill: {error}")))?;
+    let has_agent = is_waiting && client.wait_for_agent().await.is_ok();
+    let mut stopped = vec![drill];
+    match node {
+        Some(_) => {}
+        None if has_agent => stopped.extend(stop_through_agent(client, None).await?),
+        None => {
+            output::warn("the agent on this node is not running, so drills on other nodes were not stopped")
+        }
+    }
+    Ok(stopped)
+}
+
+/// Whether an agent holds the lock of this socket.
+fn is_claimed(socket: &Path) -> bool {
+    std::fs::File::open(socket.with_extension("lock")).is_ok_and(|lock| lock.try_lock_shared().is_err())
+}
+
+async fn stop_through_agent(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
     let path = node.map_or(DRILLS.into(), |node| format!("{DRILLS}/{}", escape(node)));
-    let StoppedDrills { stopped, failures } = client.delete(&path).await?;
+    let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain)?;
     match failures.is_empty() {
         true => Ok(stopped),
         false => Err(CommandError::Incomplete(failures.join("\n"))),
@@ -148,7 +204,8 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
 }
 
 async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {
-    let _: DrillSettings = client.put("/skein/v1/drill-settings", &DrillSettings { enabled }).await?;
+    let _: DrillSettings =
+        client.put("/skein/v1/drill-settings", &DrillSettings { enabled }).await.map_err(explain)?;
     println!("Drills are {}.", if enabled { "enabled" } else { "disabled" });
     Ok(())
 }

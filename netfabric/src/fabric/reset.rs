@@ -17,6 +17,7 @@ impl Worker {
         let removed = self.nft.run(&format!("add table inet {NAME}; delete table inet {NAME}"));
         // Fails only on a kernel without ARP tables, which has none to remove.
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
+        let drill = crate::drill::remove().err().map(|error| error.to_string());
         let nothing = nothing();
         let observed = observe(&self.route, &self.netfilter, &nothing);
         let mut report = Report::default();
@@ -31,7 +32,7 @@ impl Worker {
             }
         }
         let failures = report.failures.into_iter().map(|failure| failure.reason.to_string());
-        failures.chain(removed.err().map(|error| error.to_string())).collect()
+        failures.chain(removed.err().map(|error| error.to_string())).chain(drill).collect()
     }
 }
 

@@ -16,6 +16,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::json;
 
 use crate::table::{NAME, read};
+pub use isolation::delete_table;
 use isolation::{Isolated, isolate};
 
 /// The timeout for an nft transaction.
@@ -107,7 +108,7 @@ impl Session {
         match isolate(script) {
             Isolated::Script(script) => run(self, &script),
             Isolated::Deletion(family) => {
-                isolation::delete_table(family).map_err(|error| NftError::Refused(error.to_string()))
+                delete_table(family, NAME).map_err(|error| NftError::Refused(error.to_string()))
             }
         }
     }

@@ -10,6 +10,7 @@ use netlink_packet_core::{ErrorBuffer, NLM_F_ACK, NLM_F_REQUEST, NetlinkBuffer};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
+use crate::drill;
 use crate::table::NAME;
 
 /// How to run a script without reading other tables.
@@ -27,19 +28,21 @@ pub fn isolate(script: &str) -> Isolated {
         true => ("arp", libc::NFPROTO_ARP),
         false => ("inet", libc::NFPROTO_INET),
     };
+    let is_drill = script.starts_with(&format!("add table {family} {}", drill::TABLE));
+    let name = if is_drill { drill::TABLE } else { NAME };
     match script.ends_with(&format!("delete table {family} {NAME}")) {
         true => Isolated::Deletion(number as u8),
-        false => Isolated::Script(format!("{script}; list table {family} {NAME}")),
+        false => Isolated::Script(format!("{script}; list table {family} {name}")),
     }
 }
 
-/// Deletes our table of this family over netlink, if it exists.
-pub fn delete_table(family: u8) -> io::Result<()> {
+/// Deletes a table over netlink, if it exists.
+pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
     let subsystem = libc::NFNL_SUBSYS_NFTABLES as u16;
     let batch = [[0, 0], subsystem.to_be_bytes()].concat();
     // Attribute 1 is the table's name.
-    let length = 4 + NAME.len() as u16 + 1;
-    let table = [&[family, 0, 0, 0][..], &length.to_ne_bytes(), &1u16.to_ne_bytes(), NAME.as_bytes(), &[0]];
+    let length = 4 + name.len() as u16 + 1;
+    let table = [&[family, 0, 0, 0][..], &length.to_ne_bytes(), &1u16.to_ne_bytes(), name.as_bytes(), &[0]];
     let request = [
         message(libc::NFNL_MSG_BATCH_BEGIN as u16, 0, &batch),
         message(subsystem << 8 | libc::NFT_MSG_DELTABLE as u16, NLM_F_ACK, &table.concat()),

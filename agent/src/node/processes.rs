@@ -1,11 +1,13 @@
-//! Finding this node's running containers without relying on the flags of `skein node reset`.
+//! Finds this node's running containers without the runtime or the agent's flags, for `skein node reset` and drills.
 //!
-//! Reads `/proc` and the OCI bundles, which every release writes alike. Changes nothing.
+//! Reads `/proc` and the OCI bundles, which every release writes alike.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 /// The directories that running pods were started with.
@@ -42,6 +44,13 @@ pub struct PodProcess {
     pub pid: i32,
     pub cgroup_parent: String,
     pub is_shim: bool,
+}
+
+impl PodProcess {
+    pub fn kill(&self) {
+        // It may have exited since.
+        let _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL);
+    }
 }
 
 /// The processes in the cgroups of these pods, under whatever parent.

@@ -1,0 +1,41 @@
+//! API handlers for drills ([`crate::drills`]). They add each drill's details to the audit log.
+
+use std::sync::Arc;
+
+use api::skein_v1::{DrillRequest, DrillSettings};
+use hyper::Request;
+use hyper::body::Incoming;
+
+use super::read;
+use crate::access::Caller;
+use crate::drills::Drills;
+use crate::server::http::{self, Reply};
+
+fn annotate(caller: &Caller, detail: String) {
+    caller.notes().annotations.insert("skein.dev/drill".into(), detail);
+}
+
+pub async fn start(drills: &Arc<Drills>, caller: &Caller, request: Request<Incoming>) -> Reply {
+    let request: DrillRequest = read(request).await?;
+    let DrillRequest { kind, node, seconds, force, dry_run } = &request;
+    let flags =
+        [(force, " --force"), (dry_run, " (dry run)")].map(|(is_set, text)| if *is_set { text } else { "" });
+    // No node has a longer name.
+    annotate(caller, format!("{kind} {node:.253} --for {seconds}s{}", flags.concat()));
+    let code = if *dry_run { 200 } else { 201 };
+    http::reply(code, &drills.start(request, &caller.user.name).await?)
+}
+
+pub async fn stop(drills: &Drills, caller: &Caller, node: Option<&str>) -> Reply {
+    let result = drills.stop(node).await?;
+    let nodes: String = result.stopped.iter().map(|drill| format!(" {}", drill.node)).collect();
+    annotate(caller, format!("stop{nodes}"));
+    http::reply(200, &result)
+}
+
+pub async fn configure(drills: &Drills, caller: &Caller, request: Request<Incoming>) -> Reply {
+    let settings: DrillSettings = read(request).await?;
+    annotate(caller, if settings.enabled { "enable" } else { "disable" }.into());
+    drills.set_enabled(settings.enabled, &caller.user.name).await?;
+    http::reply(200, &settings)
+}

@@ -1,0 +1,170 @@
+//! The nftables scripts of an isolation. Traffic within the node keeps flowing, as in a real network failure.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use super::{Isolation, TABLE};
+use crate::desired::Protocol;
+use crate::observed::Frontend;
+use crate::table::Element;
+
+const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
+
+/// What the fabric's table publishes. Other ports in the NodePort range belong to other programs.
+#[derive(Default)]
+pub struct Published {
+    node_addresses: BTreeSet<Ipv4Addr>,
+    /// NodePorts and host ports.
+    ports: BTreeSet<(Protocol, u16)>,
+    balancers: BTreeSet<Ipv4Addr>,
+}
+
+impl Published {
+    pub fn of(elements: &BTreeSet<Element>, nodes: &[SocketAddrV4]) -> Published {
+        let mut published = Published::default();
+        for element in elements {
+            match *element {
+                Element::NodeAddress(address) => _ = published.node_addresses.insert(address),
+                // SSH must survive an address pool that overlaps the nodes' addresses.
+                Element::Balanced(address) if nodes.iter().all(|node| *node.ip() != address) => {
+                    published.balancers.insert(address);
+                }
+                Element::Draw(Frontend::NodePort { protocol, port }, _)
+                | Element::Empty(Frontend::NodePort { protocol, port }) => {
+                    published.ports.insert((protocol, port));
+                }
+                _ => {}
+            }
+        }
+        published
+    }
+}
+
+fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn set(name: &str, declaration: &str, elements: String) -> String {
+    match elements.is_empty() {
+        true => format!("set {name} {{ {declaration}; }}"),
+        false => format!("set {name} {{ {declaration}; elements = {{ {elements} }}; }}"),
+    }
+}
+
+fn replacement(family: &str, items: &[String]) -> String {
+    let table = format!("table {family} {TABLE}");
+    format!("add {table}\ndelete {table}\n{table} {{\n{}\n}}\n", items.join("\n"))
+}
+
+/// Stops the kernel from claiming load balancer addresses. `None` if there are none.
+pub fn arp(isolation: &Isolation, published: &Published) -> Option<String> {
+    let end_ms = (isolation.delay + isolation.duration).as_millis();
+    let addresses = joined(published.balancers.iter().map(|address| format!("{address} timeout {end_ms}ms")));
+    let chain = "chain output { type filter hook output priority 0; arp saddr ip @silenced drop; }".into();
+    (!addresses.is_empty())
+        .then(|| replacement("arp", &[set("silenced", "type ipv4_addr; flags timeout", addresses), chain]))
+}
+
+pub fn inet(isolation: &Isolation, published: &Published) -> String {
+    let timer = |name, time: std::time::Duration| {
+        // A timeout of zero would never expire.
+        let elements =
+            ["ipv4", "ipv6"].map(|family| format!("{family} timeout {}ms", time.as_millis().max(1)));
+        set(name, "type nf_proto; flags timeout", joined(elements))
+    };
+    let apis = isolation.nodes.iter().map(|node| format!("{} . {}", node.ip(), node.port()));
+    let mut items = vec![
+        timer("pending", isolation.delay),
+        timer("running", isolation.delay + isolation.duration),
+        set("stopped", "type nf_proto; flags dynamic; size 2", String::new()),
+        set("apis", "type ipv4_addr . inet_service", joined(apis)),
+        set("balancers", "type ipv4_addr", joined(&published.balancers)),
+        set("node_addresses", "type ipv4_addr", joined(&published.node_addresses)),
+    ];
+    for protocol in PROTOCOLS {
+        let ports = published.ports.iter().filter(|(own, _)| *own == protocol).map(|(_, port)| port);
+        items.push(set(&format!("{}_ports", protocol.name()), "type inet_service", joined(ports)));
+    }
+    // Before address translation, and before the fabric's rules that would answer with a rejection.
+    for (hook, priority, rules) in [
+        ("prerouting", -150, prerouting()),
+        ("input", -10, input(isolation)),
+        ("forward", -10, forward()),
+        ("output", -10, output(isolation)),
+        // The output hook does not see the interface that address translation has chosen.
+        ("postrouting", -10, vec![r#"oifname "skx*" drop"#.into()]),
+    ] {
+        let stop = if hook == "prerouting" { stop_rule(isolation) } else { String::new() };
+        items.push(format!("chain drop_{hook} {{\n{}\n}}", rules.join("\n")));
+        items.push(format!(
+            "chain {hook} {{\ntype filter hook {hook} priority {priority}; policy accept;\n{stop}\n\
+             meta nfproto @running meta nfproto != @pending meta nfproto != @stopped jump drop_{hook}\n}}"
+        ));
+    }
+    replacement("inet", &items)
+}
+
+/// The payload follows the 64 bits of the UDP header.
+fn stop_rule(isolation: &Isolation) -> String {
+    let words = isolation.stop_token.as_chunks().0.iter().zip((64..).step_by(32));
+    let matches: String =
+        words.map(|(word, offset)| format!("@th,{offset},32 {:#x} ", u32::from_be_bytes(*word))).collect();
+    format!("udp dport {} {matches}add @stopped {{ meta nfproto }}", isolation.mesh_port)
+}
+
+fn local(interface: &str) -> Vec<String> {
+    ["lo", "skp*"].map(|name| format!(r#"{interface} "{name}" accept"#)).into()
+}
+
+fn prerouting() -> Vec<String> {
+    let mut rules = local("iifname");
+    rules.extend([r#"iifname "skx*" drop"#.into(), "ip daddr @balancers drop".into()]);
+    // An established connection that was not translated belongs to a program on the host.
+    rules.extend(PROTOCOLS.map(Protocol::name).map(|protocol| {
+        format!("ct state new ip daddr @node_addresses {protocol} dport @{protocol}_ports drop")
+    }));
+    rules
+}
+
+fn input(isolation: &Isolation) -> Vec<String> {
+    [local("iifname"), sockets(isolation, "daddr", "dport")].concat()
+}
+
+fn forward() -> Vec<String> {
+    let mut rules: Vec<String> = [
+        r#"iifname "skp*" oifname "skp*" accept"#,
+        r#"iifname "skp*" drop"#,
+        r#"oifname "skp*" drop"#,
+        // The remaining rules are for endpoints that are not in the pod network.
+        "ct status dnat ct original ip daddr @balancers drop",
+    ]
+    .map(String::from)
+    .into();
+    rules.extend(PROTOCOLS.map(Protocol::name).map(|protocol| {
+        format!(
+            "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst @{protocol}_ports drop"
+        )
+    }));
+    rules
+}
+
+fn output(isolation: &Isolation) -> Vec<String> {
+    let apis = vec!["ip daddr . tcp dport @apis drop".into()];
+    [local("oifname"), apis, sockets(isolation, "saddr", "sport")].concat()
+}
+
+/// Drops the packets of the mesh and the listeners. `address` and `port` name this node's end.
+fn sockets(isolation: &Isolation, address: &str, port: &str) -> Vec<String> {
+    let mesh = (Protocol::Udp, SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), isolation.mesh_port));
+    let rules = isolation.listeners.iter().chain([&mesh]).map(|(protocol, socket)| {
+        let bound = match socket.ip().to_canonical() {
+            IpAddr::V4(ip) if ip.is_unspecified() => "meta nfproto ipv4 ".into(),
+            IpAddr::V4(ip) => format!("ip {address} {ip} "),
+            // Such a socket usually accepts IPv4 too.
+            IpAddr::V6(ip) if ip.is_unspecified() => String::new(),
+            IpAddr::V6(ip) => format!("ip6 {address} {ip} "),
+        };
+        format!("{bound}{} {port} {} drop", protocol.name(), socket.port())
+    });
+    rules.collect::<BTreeSet<_>>().into_iter().collect()
+}

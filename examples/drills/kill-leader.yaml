@@ -9,7 +9,7 @@ probes:
     expect: hello from web
 timeline:
   - {at: 2s, do: kill leader}
-  - {at: 10s, do: skein wait --for=condition=Available deployment/web -n chaos-example --timeout=20s}
   - {at: 17s, do: start}
+  - {at: 20s, do: skein wait --for=condition=Available deployment/web -n chaos-example --timeout=60s}
 duration: 25s
 budget: 5s

@@ -46,6 +46,16 @@ pub trait Cluster: Sync {
         true
     }
 
+    /// Whether the leader and the pods can be queried from here at the moment.
+    fn is_observable(&self) -> bool {
+        true
+    }
+
+    /// Whether a fault takes effect when [`Cluster::inject`] returns, rather than when it is called.
+    fn injects_late(&self) -> bool {
+        false
+    }
+
     /// The namespace of the prober pods.
     fn namespace(&self) -> &str {
         "default"

@@ -107,7 +107,11 @@ impl Observer {
     fn look_at_leader(&self, session: &Session) {
         let leader = session.cluster.leader();
         if std::mem::replace(&mut *lock(&self.leader), leader.clone()) != leader {
-            let text = leader.as_ref().map_or("no leader".to_owned(), |node| format!("{node} is the leader"));
+            let text = match &leader {
+                Some(node) => format!("{node} is the leader"),
+                None if session.cluster.is_observable() => "no leader".to_owned(),
+                None => "leaders and pod moves cannot be observed from here".to_owned(),
+            };
             session.record(session.now_ms(), EventKind::Leader, text, leader.into_iter().collect());
         }
     }

@@ -83,7 +83,13 @@ pub fn run(command: Command, name: String, input: &[u8], timeout: Duration) -> i
 }
 
 /// Like [`run`], but also kills the command once `is_cancelled` returns true.
-pub fn run_until(mut command: Command, name: String, input: &[u8], timeout: Duration, is_cancelled: impl Fn() -> bool) -> io::Result<Output> {
+pub fn run_until(
+    mut command: Command,
+    name: String,
+    input: &[u8],
+    timeout: Duration,
+    is_cancelled: impl Fn() -> bool,
+) -> io::Result<Output> {
     let (out, stdout) = Collector::pipe()?;
     let (err, stderr) = Collector::pipe()?;
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() }).stdout(out).stderr(err);

@@ -107,6 +107,8 @@ impl Action {
                 } else {
                     applied.nodes.clone()
                 };
+                let is_late = kind == EventKind::Fault && session.cluster.injects_late();
+                let at_ms = if is_late { session.now_ms() } else { at_ms };
                 session.record(at_ms, kind, applied.description, concerns);
                 Ok(applied.nodes)
             }

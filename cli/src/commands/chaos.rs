@@ -2,8 +2,11 @@
 //!
 //! The agents check, time and end a drill, so nothing depends on this process once it has started one.
 
+mod run;
+
 use std::io::IsTerminal;
 use std::path::Path;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use ::agent::drills::local;
@@ -34,6 +37,11 @@ pub enum Chaos {
     Isolate(Start),
     /// Simulate a crash of a node's agent. Its pods keep running.
     StopAgent(Start),
+    /// Play a scenario file: inject drills, probe applications, and write a report.
+    ///
+    /// The exit code is 0 if all checks passed, 1 if one failed, 2 if the run could not start, and 130 if it was
+    /// interrupted.
+    Run(run::Run),
     /// Show whether drills are enabled, and list the running ones.
     Status {
         /// Output format.
@@ -73,8 +81,9 @@ fn duration(text: &str) -> Result<u64, String> {
 }
 
 impl Chaos {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        match self {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        let done = match self {
+            Chaos::Run(run) => return Ok(run.run(client).await),
             Chaos::Enable => set_enabled(client, true).await,
             Chaos::Disable => set_enabled(client, false).await,
             Chaos::Kill(start) => start.run(client, DrillKind::Kill).await,
@@ -94,7 +103,8 @@ impl Chaos {
                 }
                 Ok(())
             }
-        }
+        };
+        done.map(|()| ExitCode::SUCCESS)
     }
 }
 

@@ -39,6 +39,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("console", &["", "--port 8001 --namespace shop"]),
     ("doctor", &["", "192.0.2.11"]),
     ("chaos kill", &["host2 --for 1m"]),
+    ("chaos run", &["scenario.yaml --dry-run", "scenario.yaml --yes --directory report"]),
     ("chaos isolate", &["host2 --for 30s --yes"]),
     ("upgrade", &["skein_*.deb"]),
     ("kubeconfig", &["--merge", "--user jane --ttl 30d --default-namespace shop"]),

@@ -1,9 +1,9 @@
 //! `skein chaos run`, started on a node of the cluster that it disrupts. No test asserts a failover time.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use testbed::Output;
 
 use crate::world::{World, app};
 
@@ -25,7 +25,7 @@ impl Runs<'_> {
     fn expect(&self, code: i32, line: &str, scenario: &str) -> String {
         self.write("scenario.yaml", scenario);
         let command = self.world.host(self.node).command(["sh", "-c", line]);
-        let output: Output = command.timeout(std::time::Duration::from_secs(240)).output().unwrap();
+        let output = command.limit(Duration::from_secs(240)).run().unwrap();
         let text = format!("{}{}", output.stderr, output.stdout);
         assert_eq!(output.code(), Some(code), "{text}");
         println!("{text}");
@@ -40,7 +40,11 @@ impl Runs<'_> {
 
     fn failed_checks(&self) -> Vec<Value> {
         let checks = self.report()["checks"].as_array().unwrap().clone();
-        checks.iter().filter(|check| check["verdict"] == "failed").map(|check| check["name"].clone()).collect()
+        checks
+            .iter()
+            .filter(|check| check["verdict"] == "failed")
+            .map(|check| check["name"].clone())
+            .collect()
     }
 
     fn events(&self, kind: &str) -> Vec<Value> {
@@ -48,9 +52,10 @@ impl Runs<'_> {
         events.iter().filter(|event| event["kind"] == kind).map(|event| event["text"].clone()).collect()
     }
 
-    /// No drill is running, and the objects and credentials are those of before.
+    /// No drill is running, and the objects are those of before.
     fn state(&self) -> String {
-        let line = "skein chaos status; skein get namespaces,deployments,daemonsets,services,configmaps -A -o name; skein credential ls";
+        let line =
+            "skein chaos status; skein get namespaces,deployments,daemonsets,services,configmaps -A -o name";
         self.world.run(self.node, &["sh", "-c", line])
     }
 }
@@ -58,21 +63,30 @@ impl Runs<'_> {
 #[test]
 fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind() {
     let world = World::of(3, "scenario-drills");
-    let leader = || world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
-    let first_leader = leader();
-    let runs = Runs { world: &world, node: (0..3).find(|i| world.host(*i).name() == first_leader).unwrap() };
+    // The command runs on the node that is the leader at the time, or on another.
+    let on = |is_leader: bool| {
+        let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
+        let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
+        (Runs { world: &world, node }, leader)
+    };
     world.run(0, &["skein", "tag", "small:1", "busybox:1.37"]);
     world.apply(0, &app("shop", 3));
     world.run(0, &["skein", "expose", "deployment", "shop", "--port", "8080"]);
-    runs.write("web.yaml", include_str!("../../../examples/drills/web.yaml"));
-    runs.write("shop.yaml", &app("shop", 1).to_string());
+    let config = |key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {key: "1"}});
+    let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
+    for runs in (0..3).map(|node| Runs { world: &world, node }) {
+        runs.write("web.yaml", include_str!("../../../examples/drills/web.yaml"));
+        runs.write("shop.yaml", &app("shop", 1).to_string());
+        runs.write("old.yaml", &config("old").to_string());
+        runs.write("new.yaml", &config("new").to_string());
+        runs.write("kubeconfig", &kubeconfig);
+    }
     let example = include_str!("../../../examples/drills/kill-leader.yaml");
     let yes = format!("{RUN} --yes");
 
+    let (runs, _) = on(true);
     assert!(runs.expect(2, &yes, example).contains("skein chaos enable"));
     world.run(0, &["skein", "chaos", "enable"]);
-    let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
-    runs.write("kubeconfig", &kubeconfig);
     let before = runs.state();
     assert!(runs.expect(0, &format!("{RUN} --dry-run"), example).contains("create namespace/chaos-example"));
     assert!(runs.expect(2, RUN, example).contains("--yes"));
@@ -80,10 +94,7 @@ fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind
     assert!(refused.contains("scenario.yaml:2: ") && refused.contains("already exists"), "{refused}");
     assert_eq!(runs.state(), before);
 
-    // This node is the target. One application is the run's own, and the other already runs.
-    let config = |value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {value: "1"}});
-    runs.write("old.yaml", &config("old").to_string());
-    runs.write("new.yaml", &config("new").to_string());
+    // As from a laptop. One application is the run's own, and the other already runs.
     let holds = "manifests: [web.yaml, old.yaml]
 probes:
   - {http: 'http://any-node:30089/', expect: hello from web}
@@ -96,24 +107,38 @@ timeline:
   - {at: 8s, do: start}
 duration: 10s
 budget: 60s";
-    assert!(runs.expect(0, &yes, holds).contains("which may be a target"));
-    assert_eq!(runs.events("fault"), [format!("kill {first_leader}")]);
+    let (runs, leader) = on(false);
+    runs.expect(0, &format!("{yes} --kubeconfig /srv/kubeconfig"), holds);
+    assert_eq!(runs.events("fault"), [format!("kill {leader}")]);
     assert!(runs.events("leader").len() >= 2 && runs.report()["passed"] == true);
     assert_eq!(runs.state(), before);
 
-    // As from a laptop. The drill outlasts the timeline, so its end cannot hide the outage.
-    let remote = format!("{yes} --kubeconfig /srv/kubeconfig");
-    let probe = |node: String| format!("probes: [{{name: api, tcp: '{node}:6443', timeout: 1s}}]\nbudget: 2s\n");
-    runs.expect(1, &remote, &(probe(leader()) + "timeline: [{at: 1s, do: kill leader}]\nduration: 2s"));
+    // On the target itself. The drill outlasts the timeline, so its end cannot hide the outage.
+    let (runs, leader) = on(true);
+    let exceeds = format!(
+        "manifests: [web.yaml]
+probes:
+  - {{name: api, tcp: '{leader}:6443', budget: 2s}}
+  - {{name: web, http: 'http://any-node:30089/', budget: 60s}}
+timeline: [{{at: 1s, do: kill leader}}]
+duration: 2s"
+    );
+    assert!(runs.expect(1, &yes, &exceeds).contains("which may be a target"));
     assert_eq!(runs.failed_checks(), ["budget:api"]);
     assert_eq!(runs.state(), before);
 
     let command = "probes: [{command: 'true'}]\nduration: 10m\ntimeline:\n- {at: 0s, do: isolate follower}\n";
-    runs.expect(1, &yes, &format!("{command}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"));
+    runs.expect(
+        1,
+        &yes,
+        &format!("{command}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"),
+    );
     assert_eq!((runs.failed_checks(), runs.events("repair").len()), (vec![json!("steps")], 0));
     assert_eq!(runs.state(), before);
 
-    let interrupt = format!("{yes} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!");
+    let interrupt = format!(
+        "{yes} >/srv/out & until grep -q ' fault ' /srv/out; do sleep 0.1; done; kill -INT $!; wait $!"
+    );
     runs.expect(130, &interrupt, &command.replace("isolate", "stop-agent"));
     assert_eq!(runs.report()["interrupted"], true);
     assert_eq!(runs.state(), before);

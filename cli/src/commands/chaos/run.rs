@@ -31,7 +31,7 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{Client, start};
-use crate::commands::cluster::ClusterStatus;
+use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
 use crate::commands::{CommandError, chaos};
 use crate::output;
 use endpoints::Endpoints;
@@ -41,9 +41,8 @@ use plan::{Facts, Plan, Refusal};
 
 /// How long probes of services that already run may fail before the timeline.
 const PROBE_LIMIT: Duration = Duration::from_secs(15);
-/// What a run may take besides its timeline.
-const OVERHEAD: Duration = Duration::from_secs(1800);
-const EVIDENCE: [&[&str]; 3] = [&["cluster", "status"], &["get", "pods", "-A", "-o", "wide"], &["events", "-A"]];
+const EVIDENCE: [&[&str]; 3] =
+    [&["cluster", "status"], &["get", "pods", "-A", "-o", "wide"], &["events", "-A"]];
 const EVIDENCE_FILE: &str = "evidence/cluster.txt";
 const EVIDENCE_LIMIT: Duration = Duration::from_secs(10);
 
@@ -83,7 +82,7 @@ impl Run {
         if !self.dry_run {
             remove_old_report(&self.directory)?;
         }
-        let status: ClusterStatus = client.fetch("/skein/v1/cluster").await?;
+        let status: ClusterStatus = client.fetch(STATUS_PATH).await?;
         let facts = facts(client, &status)?;
         let site = Site {
             nodes: NodeNames::Listed(facts.nodes.iter().map(|node| node.name.clone()).collect()),
@@ -102,19 +101,10 @@ impl Run {
         if scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Cluster) {
             lines.push(objects.add_prober(client, &self.probe_image).await?);
         }
-        // On a node, connecting issues a credential, which must wait for the confirmation.
-        let lifetime = plan.longest + OVERHEAD;
-        let connect = async || {
-            let endpoints = Endpoints::connect(client, &status.node, lifetime).await?;
-            match plan.check_reach(&endpoints.nodes()) {
-                Ok(()) => Ok(endpoints),
-                Err(refusal) => {
-                    endpoints.close().await;
-                    Err(self.refuse(vec![refusal]))
-                }
-            }
-        };
-        let connected = if client.is_remote() { Some(connect().await?) } else { None };
+        let endpoints = Endpoints::connect(client, &status.node).await?;
+        if client.is_remote() {
+            plan.check_reach(&endpoints.nodes()).map_err(|refusal| self.refuse(vec![refusal]))?;
+        }
         let title = format!("Scenario \"{}\" on cluster {}:", scenario.name, status.cluster);
         chaos::confirm(&title, &lines, self.yes || self.dry_run)?;
         if self.dry_run {
@@ -122,15 +112,14 @@ impl Run {
             return Ok(ExitCode::SUCCESS);
         }
         let unwritable = |cause| CommandError::File { path: self.directory.clone(), cause };
-        fs::create_dir_all(&self.directory).and_then(|()| tempfile::tempfile_in(&self.directory)).map_err(unwritable)?;
+        fs::create_dir_all(&self.directory)
+            .and_then(|()| tempfile::tempfile_in(&self.directory))
+            .map_err(unwritable)?;
         let interrupted = on_interrupt()?;
-        let endpoints = match connected {
-            Some(endpoints) => endpoints,
-            None => connect().await?,
-        };
         let cluster = Installed::new(facts, &plan, objects, endpoints, interrupted.clone());
         // This thread keeps serving the connections of the blocking calls.
-        let played = agent::clock::blocking(move || self.conduct(Session::new(cluster, interrupted), &scenario));
+        let played =
+            agent::clock::blocking(move || self.conduct(Session::new(cluster, interrupted), &scenario));
         Ok(played.await.map_err(std::io::Error::other)?)
     }
 
@@ -168,9 +157,11 @@ impl Run {
         }
         let limit = if session.cluster.creates_objects() { READY_LIMIT } else { PROBE_LIMIT };
         let advice = "Load the image with 'skein load', or choose the probes' image with --probe-image";
-        readiness::wait(session, limit, advice, || Ok(session.cluster.problems(|| {
-            probers.iter().filter_map(|prober| prober.check(session).err()).collect()
-        })?))?;
+        readiness::wait(session, limit, advice, || {
+            Ok(session
+                .cluster
+                .problems(|| probers.iter().filter_map(|prober| prober.check(session).err()).collect())?)
+        })?;
         session.begin();
         let mut outcome = play::timeline(session, scenario, &probers, &mut rng, OnFailure::Stop);
         let problems = session.cluster.stop_drills();
@@ -186,7 +177,11 @@ impl Run {
             format!("--- skein {}\n{text}\n", args.join(" "))
         });
         let path = self.directory.join(EVIDENCE_FILE);
-        match path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, sections.concat())) {
+        match path
+            .parent()
+            .map_or(Ok(()), fs::create_dir_all)
+            .and_then(|()| fs::write(&path, sections.concat()))
+        {
             Ok(()) => terminal::print(&format!("pods and events: {}", path.display())),
             Err(error) => output::warn(&format!("cannot write {}: {error}", path.display())),
         }
@@ -214,7 +209,13 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
         [node] => Some(node.name.clone()),
         _ => None,
     };
-    Ok(Facts { nodes, voters: status.voters.clone(), own })
+    Ok(Facts {
+        nodes,
+        voters: status.voters.clone(),
+        leader: status.leader.clone(),
+        own,
+        has_socket: !client.is_remote(),
+    })
 }
 
 /// Checks that the cluster would accept each drill from this user, and that no other is running.
@@ -234,7 +235,8 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
     for drill in &plan.drills {
         let node = drill.node().or(any).unwrap_or_default().to_owned();
         // The plan has checked the quorum, for all drills together.
-        let request = DrillRequest { kind: drill.kind, node, seconds: drill.seconds, force: true, dry_run: true };
+        let request =
+            DrillRequest { kind: drill.kind, node, seconds: drill.seconds, force: true, dry_run: true };
         chaos::preview(client, &request).await?;
     }
     Ok(())
@@ -250,7 +252,9 @@ fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
         let why = format!("{} is not from an earlier run: choose another --directory", file.display());
         return Err(CommandError::Usage(why));
     }
-    files.into_iter().try_for_each(|path| fs::remove_file(&path).map_err(|cause| CommandError::File { path, cause }))
+    files
+        .into_iter()
+        .try_for_each(|path| fs::remove_file(&path).map_err(|cause| CommandError::File { path, cause }))
 }
 
 /// A flag that Ctrl-C, SIGTERM or a closed terminal sets.

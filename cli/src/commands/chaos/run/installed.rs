@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::read_frame;
 use api::skein_v1::{DrillKind, DrillRequest, member_state};
+use hyper::Method;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use scenario::clock;
@@ -28,8 +29,8 @@ use tokio::runtime::Handle;
 use super::endpoints::Endpoints;
 use super::objects::Objects;
 use super::plan::{self, Change, Facts, Plan, PlannedDrill};
-use crate::client::{Client, escape};
-use crate::commands::cluster::ClusterStatus;
+use crate::client::{Client, build, decode, escape, full};
+use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
 use crate::commands::{CommandError, chaos};
 use crate::output;
 
@@ -47,22 +48,40 @@ pub struct Installed {
     interrupted: Arc<AtomicBool>,
     /// The drills that are still to start.
     planned: Mutex<VecDeque<PlannedDrill>>,
-    /// By node: this run's drill, and when it ends by itself.
-    running: Mutex<BTreeMap<String, (DrillKind, Instant)>>,
+    /// This run's drills, by node.
+    running: Mutex<BTreeMap<String, Running>>,
     /// The nodes that have had a drill. They may still be recovering.
     disturbed: Mutex<Vec<String>>,
     /// By node: its prober pod, as last seen.
     probers: Mutex<BTreeMap<String, String>>,
 }
 
+#[derive(Clone, Copy)]
+struct Running {
+    kind: DrillKind,
+    /// It does not end by itself before this.
+    end: Instant,
+    is_in_effect: bool,
+}
+
 impl Installed {
-    pub fn new(facts: Facts, plan: &Plan, objects: Objects, endpoints: Endpoints, interrupted: Arc<AtomicBool>) -> Installed {
+    pub fn new(
+        facts: Facts,
+        plan: &Plan,
+        objects: Objects,
+        endpoints: Endpoints,
+        interrupted: Arc<AtomicBool>,
+    ) -> Installed {
         let (runtime, planned) = (Handle::current(), Mutex::new(plan.drills.iter().cloned().collect()));
         let (running, disturbed, probers) = Default::default();
         Installed { runtime, facts, objects, endpoints, interrupted, planned, running, disturbed, probers }
     }
 
-    fn wait<T, E: Into<Failure>>(&self, limit: Duration, request: impl Future<Output = Result<T, E>>) -> Result<T, Failure> {
+    fn wait<T, E: Into<Failure>>(
+        &self,
+        limit: Duration,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Failure> {
         let response = self.runtime.block_on(async { tokio::time::timeout(limit, request).await });
         response.map_err(|_| format!("no response from the API within {limit:?}"))?.map_err(Into::into)
     }
@@ -74,18 +93,29 @@ impl Installed {
     /// A node that has had no drill, or else the one whose drill was longest ago.
     fn api(&self) -> &Client {
         let disturbed = lock(&self.disturbed).clone();
-        let recovered = || disturbed.iter().filter(|node| !self.has_drill(node)).find_map(|old| self.endpoints.find(|node| node == old));
+        let recovered = || {
+            disturbed
+                .iter()
+                .filter(|node| !self.has_drill(node))
+                .find_map(|old| self.endpoints.find(|node| node == old))
+        };
         let spared = self.endpoints.find(|node| !disturbed.iter().any(|old| old == node));
         spared.or_else(recovered).unwrap_or(&self.endpoints.any)
     }
 
     fn status(&self) -> Result<ClusterStatus, Failure> {
-        self.wait(QUERY_LIMIT, self.api().fetch("/skein/v1/cluster"))
+        self.wait(QUERY_LIMIT, async { decode(self.api().poll(STATUS_PATH).await?) })
+    }
+
+    fn is_ready(&self, client: &Client) -> bool {
+        let Ok(request) = build(Method::GET, "/readyz").body(full("")) else { return false };
+        self.wait(QUERY_LIMIT, client.send(request)).is_ok()
     }
 
     fn choose(&self, target: &Target, rng: &mut StdRng) -> Result<String, Failure> {
         let leader = || {
-            let found = clock::poll(LEADER_LIMIT, PAUSE, || self.leader().filter(|node| !self.has_drill(node)));
+            let found =
+                clock::poll(LEADER_LIMIT, PAUSE, || self.leader().filter(|node| !self.has_drill(node)));
             found.ok_or("the cluster has no leader: name a node instead")
         };
         let excluded = match target {
@@ -94,15 +124,20 @@ impl Installed {
             Target::Follower => Some(leader()?),
             Target::Random => None,
         };
-        let mut members = self.status()?.members;
-        members.retain(|m| m.state == member_state::ALIVE && !self.has_drill(&m.name) && Some(&m.name) != excluded.as_ref());
-        // A follower is a voter if possible, and this machine is spared if possible.
-        let rank = |role: &str, name: &String| (excluded.is_some() && role != "voter", Some(name) == self.facts.own.as_ref());
-        let mut ranked: Vec<_> = members.into_iter().map(|m| (rank(&m.role, &m.name), m.name)).collect();
-        ranked.sort();
-        let best = ranked.first().map(|(rank, _)| *rank);
-        ranked.retain(|(rank, _)| Some(*rank) == best);
-        Ok(ranked.choose(rng).ok_or_else(|| format!("no node matches the target '{target}'"))?.1.clone())
+        let alive = self.status()?.members.into_iter().filter(|member| member.state == member_state::ALIVE);
+        let mut nodes: Vec<String> = alive.map(|member| member.name).collect();
+        nodes.retain(|node| {
+            !self.has_drill(node) && ![&excluded, &self.facts.own].contains(&&Some(node.clone()))
+        });
+        nodes.sort();
+        // A follower is a voter if there is one.
+        if excluded.is_some() && nodes.iter().any(|node| self.facts.voters.contains(node)) {
+            nodes.retain(|node| self.facts.voters.contains(node));
+        }
+        Ok(nodes
+            .choose(rng)
+            .cloned()
+            .ok_or_else(|| format!("no other node matches the target '{target}'"))?)
     }
 
     fn start(&self, kind: DrillKind, target: &Target, rng: &mut StdRng) -> Result<Applied, Failure> {
@@ -111,32 +146,49 @@ impl Installed {
         if self.has_drill(&node) {
             return Err(format!("{node} already has a drill").into());
         }
+        if self.facts.own.as_ref() == Some(&node) && !planned.works_offline {
+            return Err(self.facts.own_node_is_needed().into());
+        }
         let (seconds, force) = (planned.seconds, planned.loses_quorum);
+        let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
         // From here on, requests and probes avoid the node.
-        lock(&self.running).insert(node.clone(), (kind, clock::now() + Duration::from_secs(seconds)));
+        lock(&self.running).insert(node.clone(), drill);
         lock(&self.disturbed).retain(|old| *old != node);
         lock(&self.disturbed).push(node.clone());
         let request = DrillRequest { kind, node: node.clone(), seconds, force, dry_run: false };
         let started = self.runtime.block_on(chaos::start(self.api(), &request));
         // After any other error, the drill may have started.
-        if matches!(&started, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500)) {
+        if matches!(&started, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
+        {
             lock(&self.running).remove(&node);
         }
         started?;
+        lock(&self.running).insert(node.clone(), Running { is_in_effect: true, ..drill });
         Ok(Applied { description: format!("{kind} {node}"), nodes: vec![node] })
     }
 
     fn stop(&self, node: &str) -> Result<(), Failure> {
-        let Some((kind, end)) = lock(&self.running).get(node).copied() else { return Ok(()) };
+        let Some(Running { kind, end, is_in_effect }) = lock(&self.running).get(node).copied() else {
+            return Ok(());
+        };
         // Once it is over, the node may have somebody else's drill.
         let was_running = clock::now() < end
-            && !self.wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node))).map_err(|error| {
-                let left = end.saturating_duration_since(clock::now()).as_secs();
-                format!("cannot stop the {kind} drill on {node}, which ends by itself in {left}s: {error}")
-            })?.is_empty();
+            && !self
+                .wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node)))
+                .map_err(|error| {
+                    let left = end.saturating_duration_since(clock::now()).as_secs();
+                    format!(
+                        "cannot stop the {kind} drill on {node}, which ends by itself in {left}s: {error}"
+                    )
+                })?
+                .is_empty();
         lock(&self.running).remove(node);
-        let early = || format!("the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline");
-        if was_running { Ok(()) } else { Err(early().into()) }
+        let early = || {
+            format!(
+                "the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline"
+            )
+        };
+        if was_running || !is_in_effect { Ok(()) } else { Err(early().into()) }
     }
 
     /// Ends this run's drills. Returns what did not go as planned.
@@ -177,10 +229,10 @@ impl Installed {
         clock::poll(RETURN_LIMIT, PAUSE, || {
             // A short drill may be over before the others notice it, so ask the node itself too.
             let members = self.status().map(|status| status.members).unwrap_or_default();
-            let is_ready = |client: &Client| self.wait(QUERY_LIMIT, client.bytes("/readyz")).is_ok();
             away.retain(|node| {
                 let is_alive = members.iter().any(|m| m.name == *node && m.state == member_state::ALIVE);
-                !(is_alive && self.endpoints.find(|other| other == node).is_none_or(is_ready))
+                !(is_alive
+                    && self.endpoints.find(|other| other == node).is_none_or(|client| self.is_ready(client)))
             });
             away.is_empty().then_some(())
         });
@@ -192,22 +244,23 @@ impl Installed {
         }
         self.runtime.block_on(async {
             self.objects.delete(self.api()).await.iter().for_each(|message| output::warn(message));
-            self.endpoints.close().await;
         });
     }
 
     /// A program that talks to this cluster. Ctrl-C does not reach it, so that it is not mistaken for a failure.
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
-        command.env("KUBECONFIG", &self.endpoints.kubeconfig).process_group(0);
+        let (name, value) = &self.endpoints.variable;
+        command.env(name, value).process_group(0);
         command
     }
 
     fn run_skein(&self, args: &[&str], input: &[u8], limit: Duration) -> Result<String, Failure> {
         let mut command = self.command(std::env::current_exe()?);
-        command.arg(format!("--context={}", self.endpoints.context)).args(args);
+        command.arg(&self.endpoints.flag).args(args);
         let is_cancelled = || self.interrupted.load(Ordering::Relaxed);
-        Ok(process::run_until(command, format!("skein {}", args.join(" ")), input, limit, is_cancelled)?.ok()?)
+        Ok(process::run_until(command, format!("skein {}", args.join(" ")), input, limit, is_cancelled)?
+            .ok()?)
     }
 }
 
@@ -215,25 +268,37 @@ impl Cluster for Installed {
     fn nodes(&self) -> Vec<NodeStatus> {
         let (mut nodes, running) = (self.facts.nodes.clone(), lock(&self.running));
         for node in &mut nodes {
-            match running.get(&node.name) {
-                Some((DrillKind::Kill, _)) => node.state = NodeState::Down,
-                Some((DrillKind::StopAgent, _)) => node.state = NodeState::AgentStopped,
-                Some((DrillKind::Isolate, _)) | None => {}
+            match running.get(&node.name).map(|drill| drill.kind) {
+                Some(DrillKind::Kill) => node.state = NodeState::Down,
+                Some(DrillKind::StopAgent) => node.state = NodeState::AgentStopped,
+                Some(DrillKind::Isolate) | None => {}
             }
         }
         nodes
     }
 
     fn leader(&self) -> Option<String> {
+        self.is_observable().then_some(())?;
         let leader = self.status().ok()?.leader?;
-        let is_stopped = lock(&self.running).get(&leader).is_some_and(|(kind, _)| *kind != DrillKind::Isolate);
-        (!is_stopped).then_some(leader)
+        let is_stopped = |drill: &Running| drill.is_in_effect && drill.kind != DrillKind::Isolate;
+        (self.is_observable() && !lock(&self.running).get(&leader).is_some_and(is_stopped)).then_some(leader)
+    }
+
+    fn is_observable(&self) -> bool {
+        self.facts.own.as_ref().is_none_or(|own| !self.has_drill(own))
+    }
+
+    fn injects_late(&self) -> bool {
+        true
     }
 
     fn pods(&self, _leader: &str, limit: Duration) -> Result<Value, Failure> {
         let list = self.wait(limit, self.api().poll("/api/v1/pods"))?;
-        let probers = items(&list["items"]).filter(|pod| self.objects.is_prober(pod) && pod["metadata"]["deletionTimestamp"].is_null());
-        *lock(&self.probers) = probers.map(|pod| (text(pod, "/spec/nodeName").into(), text(pod, "/metadata/name").into())).collect();
+        let probers = items(&list["items"])
+            .filter(|pod| self.objects.is_prober(pod) && pod["metadata"]["deletionTimestamp"].is_null());
+        *lock(&self.probers) = probers
+            .map(|pod| (text(pod, "/spec/nodeName").into(), text(pod, "/metadata/name").into()))
+            .collect();
         Ok(list)
     }
 
@@ -243,11 +308,19 @@ impl Cluster for Installed {
             Change::End(ending) => ending,
         };
         let running = lock(&self.running).clone().into_iter();
-        let nodes: Vec<String> = running.filter(|(node, (kind, _))| ending.covers(*kind, Some(node))).map(|(node, _)| node).collect();
+        let nodes: Vec<String> = running
+            .filter(|(node, drill)| ending.covers(drill.kind, Some(node)))
+            .map(|(node, _)| node)
+            .collect();
         if let (Fault::Start { target: Some(node) }, []) = (fault, &nodes[..]) {
             return Err(format!("{node} is already running").into());
         }
+        let was_offline = !self.is_observable();
         nodes.iter().try_for_each(|node| self.stop(node))?;
+        if was_offline && self.is_observable() {
+            // The next step needs this machine's agent.
+            clock::poll(RETURN_LIMIT, PAUSE, || self.is_ready(self.api()).then_some(()));
+        }
         Ok(Applied { description: fault.to_string(), nodes })
     }
 
@@ -308,8 +381,7 @@ impl Cluster for Installed {
 
     /// The way into a pod leads through its node's agent.
     fn can_run_inside(&self, node: &str) -> bool {
-        let was_running = self.facts.nodes.iter().any(|n| n.name == node && n.state == NodeState::Running);
-        was_running && !self.has_drill(node)
+        self.facts.is_up(node) && !self.has_drill(node)
     }
 
     fn namespace(&self) -> &str {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use api::kinds::Kind;
 use api::selector::LabelSelector;
 use api::typed::{
-    ConfigMap, CronJob, DaemonSet, Deployment, Ingress, Job, Namespace, PersistentVolumeClaim, Pod, ReplicaSet,
-    Secret, Service, ServiceAccount, StatefulSet,
+    ConfigMap, CronJob, DaemonSet, Deployment, Ingress, Job, Namespace, PersistentVolumeClaim, Pod,
+    ReplicaSet, Secret, Service, ServiceAccount, StatefulSet,
 };
 use hyper::Method;
 use scenario::readiness::unready;
@@ -23,8 +23,19 @@ use crate::output;
 const LABEL: &str = "skein.dev/chaos-run";
 /// The kinds that may join a namespace that exists. Others, such as policies, would affect its workloads.
 const GUESTS: [&Kind; 13] = [
-    Deployment::KIND, StatefulSet::KIND, DaemonSet::KIND, ReplicaSet::KIND, Job::KIND, CronJob::KIND, Pod::KIND,
-    Service::KIND, Ingress::KIND, ConfigMap::KIND, Secret::KIND, PersistentVolumeClaim::KIND, ServiceAccount::KIND,
+    Deployment::KIND,
+    StatefulSet::KIND,
+    DaemonSet::KIND,
+    ReplicaSet::KIND,
+    Job::KIND,
+    CronJob::KIND,
+    Pod::KIND,
+    Service::KIND,
+    Ingress::KIND,
+    ConfigMap::KIND,
+    Secret::KIND,
+    PersistentVolumeClaim::KIND,
+    ServiceAccount::KIND,
 ];
 const WORKLOADS: [&Kind; 4] = [Deployment::KIND, StatefulSet::KIND, DaemonSet::KIND, Pod::KIND];
 const DELETE_LIMIT: Duration = Duration::from_secs(60);
@@ -61,7 +72,8 @@ async fn get(client: &Client, object: &Object) -> Result<Option<Value>, ClientEr
 impl Objects {
     /// `namespace` is for objects that name none.
     pub fn new(namespace: &str) -> Objects {
-        let (id, scope) = (api::names::suffix(agent::clock::random_u64(), 8), Scope { namespace: namespace.into() });
+        let (id, scope) =
+            (api::names::suffix(agent::clock::random_u64(), 8), Scope { namespace: namespace.into() });
         Objects { id, scope, planned: Vec::new(), prober: None }
     }
 
@@ -92,10 +104,11 @@ impl Objects {
     /// A manifest's objects, as this run writes them.
     pub fn parse(&self, name: &str, manifest: &str) -> Result<Vec<Object>, String> {
         let objects = files::parse(name, manifest.as_bytes(), &self.scope).into_iter();
-        let mut objects: Vec<Object> = objects.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        let mut objects: Vec<Object> =
+            objects.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         if objects.is_empty() {
- return Err(format!("{name} contains no objects"));
-}
+            return Err(format!("{name} contains no objects"));
+        }
         for object in &mut objects {
             if object.name.is_empty() {
                 return Err(format!("{}: the object needs a metadata.name", object.source));
@@ -116,7 +129,9 @@ impl Objects {
         for object in self.parse(name, manifest)? {
             let (source, title) = (&object.source, title(&object));
             if !object.kind.namespaced && !is(&object, Namespace::KIND) {
-                return Err(format!("{source}: {title} affects the whole cluster: apply it yourself beforehand"));
+                return Err(format!(
+                    "{source}: {title} affects the whole cluster: apply it yourself beforehand"
+                ));
             }
             let is_guest = object.kind.namespaced && !self.creates_namespace(&object.namespace);
             if is_guest && !GUESTS.iter().any(|kind| is(&object, kind)) {
@@ -138,11 +153,14 @@ impl Objects {
     pub fn check_rollout(&self, words: &[String]) -> Result<String, String> {
         let (workload, namespace) = match words {
             [workload] => (workload, self.namespace()),
-            [workload, flag, namespace] if flag == "-n" || flag == "--namespace" => (workload, namespace.as_str()),
+            [workload, flag, namespace] if flag == "-n" || flag == "--namespace" => {
+                (workload, namespace.as_str())
+            }
             _ => return Err("use 'rollout KIND/NAME' or 'rollout KIND/NAME -n NAMESPACE'".into()),
         };
         let (kind, name) = workload.split_once('/').unwrap_or_default();
-        let wanted = resources::path(resources::kind(kind).map_err(|error| error.to_string())?, namespace, name);
+        let wanted =
+            resources::path(resources::kind(kind).map_err(|error| error.to_string())?, namespace, name);
         self.all().find(|object| path(object) == wanted).map(title).ok_or_else(|| {
             format!("this run has not created {workload}, so it must not change it: run 'skein rollout restart' while a scenario without this step probes")
         })
@@ -209,7 +227,9 @@ impl Objects {
     }
 
     pub fn is_prober(&self, pod: &Value) -> bool {
-        self.prober.as_ref().is_some_and(|prober| text(pod, "/metadata/ownerReferences/0/name") == prober.name)
+        self.prober
+            .as_ref()
+            .is_some_and(|prober| text(pod, "/metadata/ownerReferences/0/name") == prober.name)
     }
 
     /// Creates the object, unless this run has done so. Returns whether it has to be updated instead.
@@ -233,7 +253,8 @@ impl Objects {
     /// Why the pod is not ready, if its name is that of one of the run's workloads.
     pub fn pod_problem(&self, pod: &Value) -> Option<String> {
         let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
-        self.all().find(|object| object.namespace == namespace && name.starts_with(&format!("{}-", object.name)))?;
+        self.all()
+            .find(|object| object.namespace == namespace && name.starts_with(&format!("{}-", object.name)))?;
         let mut pod = pod.clone();
         pod["kind"] = json!(Pod::KIND.kind);
         unready(&pod)
@@ -242,7 +263,8 @@ impl Objects {
     /// Deletes what the run created, and waits until it is gone. Returns a message for each object that is left.
     pub async fn delete(&self, client: &Client) -> Vec<String> {
         let deadline = agent::clock::monotonic() + DELETE_LIMIT;
-        let mut left: Vec<(&Object, String)> = self.all().rev().map(|object| (object, String::new())).collect();
+        let mut left: Vec<(&Object, String)> =
+            self.all().rev().map(|object| (object, String::new())).collect();
         loop {
             for (object, _) in std::mem::take(&mut left) {
                 match self.delete_one(client, object).await {
@@ -256,7 +278,9 @@ impl Objects {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        left.iter().map(|(object, why)| format!("{} is left ({why}): {}", title(object), remedy(object))).collect()
+        left.iter()
+            .map(|(object, why)| format!("{} is left ({why}): {}", title(object), remedy(object)))
+            .collect()
     }
 
     /// Returns whether the object is gone.
@@ -265,7 +289,8 @@ impl Objects {
         if live["metadata"]["deletionTimestamp"].is_null() {
             // A namespace waits for its contents anyway.
             let policy = if object.kind.namespaced { "Foreground" } else { "Background" };
-            let options = json!({"propagationPolicy": policy, "preconditions": {"uid": live["metadata"]["uid"]}});
+            let options =
+                json!({"propagationPolicy": policy, "preconditions": {"uid": live["metadata"]["uid"]}});
             client.ask(Method::DELETE, &path(object), "application/json", options.to_string().into()).await?;
         }
         Ok(false)
@@ -276,7 +301,10 @@ async fn create(client: &Client, object: &Object) -> Result<(), ClientError> {
     let mut new = api::Object(object.value.clone());
     // A later 'apply' step removes the fields that it omits.
     new.set_annotation(LAST_APPLIED, &object.value.to_string());
-    let path = format!("{}?fieldManager=skein-apply&fieldValidation=Strict", object.kind.path(Some(&object.namespace)));
+    let path = format!(
+        "{}?fieldManager=skein-apply&fieldValidation=Strict",
+        object.kind.path(Some(&object.namespace))
+    );
     let response = client.ask(Method::POST, &path, "application/json", new.to_vec()).await?;
     response.warnings.iter().for_each(|warning| output::warn(warning));
     Ok(())
@@ -301,7 +329,8 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
     // A Service without pods of its own is a way to probe those that already run.
     let selector = spec.get("selector").filter(|_| !is(object, Service::KIND));
     let selector = selector.and_then(|selector| LabelSelector::from_object(selector).ok());
-    let selected = |pod: &&Value| selector.as_ref().is_some_and(|s| s.matches(pod["metadata"]["labels"].as_object()));
+    let selected =
+        |pod: &&Value| selector.as_ref().is_some_and(|s| s.matches(pod["metadata"]["labels"].as_object()));
     let template = match () {
         () if is(object, Pod::KIND) => &object.value,
         () if is(object, CronJob::KIND) => &spec["jobTemplate"]["spec"]["template"],
@@ -309,16 +338,22 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
     };
     let selects = |service: &&Value| {
         let selector = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty());
-        selector.is_some_and(|s| LabelSelector::from_map(s).matches(template["metadata"]["labels"].as_object()))
+        selector
+            .is_some_and(|s| LabelSelector::from_map(s).matches(template["metadata"]["labels"].as_object()))
     };
     let is_claimed = |claim: &&Value| {
         let prefix = |template| format!("{}-{}-", name(template), object.name);
         items(&spec["volumeClaimTemplates"]).any(|template| name(claim).starts_with(&prefix(template)))
     };
     let pod = items(&pods["items"]).find(selected).map(|pod| format!("select the pod {}", name(pod)));
-    let service = items(&services["items"]).find(selects).map(|s| format!("get the traffic of the Service {}", name(s)));
-    let claim = items(&claims["items"]).find(is_claimed).map(|claim| format!("take over the claim {}", name(claim)));
-    pod.or(service).or(claim).map(|what| format!("would {what}: put it in a Namespace that the manifests create"))
+    let service = items(&services["items"])
+        .find(selects)
+        .map(|s| format!("get the traffic of the Service {}", name(s)));
+    let claim =
+        items(&claims["items"]).find(is_claimed).map(|claim| format!("take over the claim {}", name(claim)));
+    pod.or(service)
+        .or(claim)
+        .map(|what| format!("would {what}: put it in a Namespace that the manifests create"))
 }
 
 #[cfg(test)]
@@ -332,9 +367,15 @@ mod tests {
     fn kinds_that_affect_others_need_a_namespace_of_the_run() {
         let mut objects = Objects::new("shop");
         let mut add = |version: &str, kind: &str, name: &str| {
-            objects.add(1, "a.yaml", &format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: '{name}'}}"))
+            objects.add(
+                1,
+                "a.yaml",
+                &format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: '{name}'}}"),
+            )
         };
-        assert!(add("networking.k8s.io/v1", "NetworkPolicy", "deny").unwrap_err().contains("other workloads"));
+        assert!(
+            add("networking.k8s.io/v1", "NetworkPolicy", "deny").unwrap_err().contains("other workloads")
+        );
         assert!(add("v1", "Node", "host9").unwrap_err().contains("whole cluster"));
         assert!(add("v1", "Pod", "").unwrap_err().contains("metadata.name"));
         assert_eq!(add("v1", "Namespace", "shop").unwrap(), "create namespace/shop");
@@ -350,7 +391,8 @@ mod tests {
         let found = |app: &str, tier: &str, claim: &str| {
             let pods = json!({"items": [{"metadata": {"name": "p", "labels": {"app": app}}}]});
             let services = json!({"items": [{"spec": {}}, {"spec": {"selector": {"tier": tier}}}]});
-            overlap(&set, &pods, &services, &json!({"items": [{"metadata": {"name": claim}}]})).unwrap_or_default()
+            overlap(&set, &pods, &services, &json!({"items": [{"metadata": {"name": claim}}]}))
+                .unwrap_or_default()
         };
         assert_eq!(found("web", "front", "data-other-0"), "");
         assert!(found("db", "front", "a").contains("select the pod p"));

@@ -13,15 +13,30 @@ use scenario::report::timestamp;
 use scenario::step::Action;
 
 use super::objects::Objects;
-use crate::commands::parser::{self, ParseError};
 use crate::commands::help;
+use crate::commands::parser::{self, ParseError};
 
 /// How much longer a drill may last than planned, because slow steps delay the step that ends it.
 const SLACK: Duration = Duration::from_secs(30);
 /// The commands that change no object.
 const COMMANDS: [&str; 17] = [
-    "get", "describe", "events", "logs", "wait", "exec", "top", "ps", "inspect", "info", "doctor", "auth",
-    "rollout status", "cluster status", "cluster check-failover", "network check", "net check",
+    "get",
+    "describe",
+    "events",
+    "logs",
+    "wait",
+    "exec",
+    "top",
+    "ps",
+    "inspect",
+    "info",
+    "doctor",
+    "auth",
+    "rollout status",
+    "cluster status",
+    "cluster check-failover",
+    "network check",
+    "net check",
 ];
 const TESTBED: &str = "or use 'skein-testbed run'";
 
@@ -30,8 +45,11 @@ const TESTBED: &str = "or use 'skein-testbed run'";
 pub struct Facts {
     pub nodes: Vec<NodeStatus>,
     pub voters: Vec<String>,
+    pub leader: Option<String>,
     /// The node that this process runs on.
     pub own: Option<String>,
+    /// Whether it uses the agent's socket, and so can end a drill of its own node.
+    pub has_socket: bool,
 }
 
 /// Why a line of the file cannot run.
@@ -65,6 +83,8 @@ pub struct PlannedDrill {
     /// The targets of the earlier drills that may still be running.
     overlaps: Vec<Target>,
     pub loses_quorum: bool,
+    /// Whether the run can do without the API while it lasts, so that this machine can be its target.
+    pub works_offline: bool,
 }
 
 #[derive(Debug)]
@@ -72,8 +92,28 @@ pub struct Plan {
     /// In the order of the timeline.
     pub drills: Vec<PlannedDrill>,
     /// The timeline, with the time for which an outage at its end is still measured.
-    pub longest: Duration,
+    longest: Duration,
     steps: Vec<String>,
+    /// Whether this machine is expected to be a target.
+    hits_own: bool,
+}
+
+impl Facts {
+    pub fn is_up(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == name && node.state == NodeState::Running)
+    }
+
+    /// Why a drill must not hit this machine.
+    pub fn own_node_is_needed(&self) -> String {
+        let remedy = match self.has_socket {
+            true => "remove the probes inside the cluster and the steps that overlap this drill",
+            false => "run it as root without a kubeconfig",
+        };
+        format!(
+            "the target can be this machine, {}, which would lose its access to the API: run the scenario on another machine, or {remedy}",
+            self.own.as_deref().unwrap_or_default()
+        )
+    }
 }
 
 impl Ending {
@@ -99,7 +139,8 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
     let end = |kinds: &'static [DrillKind], node: Option<&str>| {
         Ok(Change::End(Ending { kinds, node: node.map(String::from) }))
     };
-    let refuse = |why: &str| Err(format!("'{fault}' is not possible on an installed cluster: {why}, {TESTBED}"));
+    let refuse =
+        |why: &str| Err(format!("'{fault}' is not possible on an installed cluster: {why}, {TESTBED}"));
     match fault {
         Fault::Kill { target } => Ok(Change::Start(Kill, target.clone())),
         Fault::StopAgent { target } => Ok(Change::Start(StopAgent, target.clone())),
@@ -131,17 +172,24 @@ struct Planner<'a> {
     facts: &'a Facts,
     objects: &'a mut Objects,
     force: bool,
+    probes_inside: bool,
     running: Vec<(DrillKind, Target)>,
     plan: Plan,
 }
 
 impl Plan {
     /// Adds the objects of the manifests to `objects`. Returns all refusals at once.
-    pub fn new(scenario: &Scenario, facts: &Facts, objects: &mut Objects, force: bool) -> Result<Plan, Vec<Refusal>> {
+    pub fn new(
+        scenario: &Scenario,
+        facts: &Facts,
+        objects: &mut Objects,
+        force: bool,
+    ) -> Result<Plan, Vec<Refusal>> {
         let budgets = scenario.probes.iter().filter_map(|(_, b)| b.total.into_iter().chain(b.longest).min());
         let longest = scenario.duration + budgets.max().unwrap_or_default();
-        let plan = Plan { drills: Vec::new(), longest, steps: Vec::new() };
-        let mut planner = Planner { facts, objects, force, running: Vec::new(), plan };
+        let plan = Plan { drills: Vec::new(), longest, steps: Vec::new(), hits_own: false };
+        let probes_inside = scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Cluster);
+        let mut planner = Planner { facts, objects, force, probes_inside, running: Vec::new(), plan };
         let mut refusals: Vec<Refusal> = scenario.images.iter().map(refuse_image).collect();
         let setup = scenario.setup.iter().map(|step| (step, "First".to_owned(), &[][..]));
         let timeline = scenario.timeline.iter().enumerate().map(|(index, step)| {
@@ -190,11 +238,9 @@ impl Plan {
             };
             lines.push(format!("Probe {}: {what} every {:?}, from {from}", probe.name, probe.every));
         }
-        let is_target = |own: &&String| self.drills.iter().any(|drill| drill.node().is_none_or(|node| node == *own));
-        let is_local = scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Outside);
-        if let Some(own) = facts.own.as_ref().filter(is_target).filter(|_| is_local) {
+        if let Some(own) = facts.own.as_ref().filter(|_| self.hits_own) {
             lines.push(format!(
-                "This machine is {own}, which may be a target. Its probes of other nodes' addresses then still measure what clients see, but those of LoadBalancer addresses can measure the failed node"
+                "This machine is {own}, which may be a target. During its drill, probes of other nodes' addresses still measure what clients see. Probes of {own}, of LoadBalancer addresses and of the API do not, and the report lacks leader changes and pod moves. Run the scenario on another machine to measure those"
             ));
         }
         lines
@@ -206,7 +252,9 @@ fn refuse_image((line, image): &(usize, Image)) -> Refusal {
         Image::Archive(path) => format!("skein load -i {}", path.display()),
         Image::Build { directory, tag } => format!("skein build -t {tag} {}", directory.display()),
     };
-    let message = format!("a scenario must not replace the cluster's images: run '{command}' yourself, and remove 'images'");
+    let message = format!(
+        "a scenario must not replace the cluster's images: run '{command}' yourself, and remove 'images'"
+    );
     Refusal { line: *line, message }
 }
 
@@ -221,46 +269,52 @@ impl Planner<'_> {
             Action::Drain(_) | Action::Undrain(_) => Err(format!(
                 "a drain does not end by itself: run 'skein node drain' while a scenario without this step probes, {TESTBED}"
             )),
-            Action::Rollout(words) => self.objects.check_rollout(words).map(|title| format!("restart {title}")),
+            Action::Rollout(words) => {
+                self.objects.check_rollout(words).map(|title| format!("restart {title}"))
+            }
             Action::Apply { name, text } => self.objects.add(step.line, name, text),
             Action::Skein(words) => check_command(words).map(|()| format!("run `skein {}`", words.join(" "))),
         }
     }
 
-    fn start(&mut self, step: &Step, kind: DrillKind, target: Target, later: &[Step]) -> Result<String, String> {
-        let Facts { nodes, voters, .. } = self.facts;
+    fn start(
+        &mut self,
+        step: &Step,
+        kind: DrillKind,
+        target: Target,
+        later: &[Step],
+    ) -> Result<String, String> {
         let overlaps: Vec<Target> = self.running.iter().map(|(_, target)| target.clone()).collect();
         self.running.push((kind, target.clone()));
-        let is_up = |name: &str| nodes.iter().any(|node| node.name == name && node.state == NodeState::Running);
         match name(&target) {
-            Some(node) if !is_up(node) => return Err(format!("{node} is not alive: choose another node")),
+            Some(node) if !self.facts.is_up(node) => {
+                return Err(format!("{node} is not alive: choose another node"));
+            }
             Some(node) if overlaps.contains(&target) => {
                 return Err(format!("{node} can have only one drill at a time: end the earlier one first"));
             }
             _ => {}
         }
-        let ends = |later: &&Step| match &later.action {
-            Action::Fault(fault) => matches!(change(fault, nodes.len()), Ok(Change::End(e)) if e.covers(kind, name(&target))),
-            _ => false,
+        let ending = |step: &Step| match &step.action {
+            Action::Fault(fault) => match change(fault, self.facts.nodes.len()) {
+                Ok(Change::End(ending)) => Some(ending),
+                _ => None,
+            },
+            _ => None,
         };
-        let end = later.iter().find(ends).map_or(self.plan.longest, |step| step.at);
-        let seconds = (end - step.at + SLACK).as_secs_f64().ceil() as u64;
+        let end = later.iter().position(|step| ending(step).is_some_and(|e| e.covers(kind, name(&target))));
+        let end_at = end.map_or(self.plan.longest, |index| later[index].at);
+        let seconds = (end_at - step.at + SLACK).as_secs_f64().ceil() as u64;
         if seconds > MAX_DRILL_SECONDS {
             return Err(format!(
                 "this drill could last {seconds}s, but the limit is {MAX_DRILL_SECONDS}s: end it earlier with 'start' or 'heal'"
             ));
         }
-        // A target that is chosen later may be a voter.
-        let is_voter = |target: &Target| name(target).is_none_or(|node| voters.iter().any(|voter| voter == node));
-        let lost = self.running.iter().filter(|(_, target)| is_voter(target)).count();
-        let left = voters.iter().filter(|voter| is_up(voter)).count().saturating_sub(lost);
-        let loses_quorum = left <= voters.len() / 2;
-        if loses_quorum && !self.force {
-            return Err(format!(
-                "this step can leave {left} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
-                voters.len()
-            ));
-        }
+        let loses_quorum = self.check_quorum()?;
+        let is_alone = overlaps.is_empty()
+            && later[..end.unwrap_or(later.len())].iter().all(|step| ending(step).is_some());
+        let works_offline = is_alone && self.facts.has_socket && !self.probes_inside;
+        self.check_own_node(&target, works_offline)?;
         let effect = match kind {
             DrillKind::Kill => "isolate it, and kill all its pods and its agent",
             DrillKind::Isolate => "drop skein's traffic to and from it",
@@ -268,14 +322,56 @@ impl Planner<'_> {
         };
         let warning = if loses_quorum { ". THE CLUSTER CAN LOSE ITS QUORUM" } else { "" };
         let text = format!("{kind} {target} ({effect}); ends by itself after at most {seconds}s{warning}");
-        self.plan.drills.push(PlannedDrill { line: step.line, kind, target, seconds, overlaps, loses_quorum });
+        let line = step.line;
+        self.plan.drills.push(PlannedDrill {
+            line,
+            kind,
+            target,
+            seconds,
+            overlaps,
+            loses_quorum,
+            works_offline,
+        });
         Ok(text)
     }
 
+    /// Returns whether the running drills can cost the quorum. A target that is chosen later may be a voter.
+    fn check_quorum(&self) -> Result<bool, String> {
+        let voters = &self.facts.voters;
+        let is_voter =
+            |target: &Target| name(target).is_none_or(|node| voters.iter().any(|voter| voter == node));
+        let lost = self.running.iter().filter(|(_, target)| is_voter(target)).count();
+        let left = voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost);
+        match left <= voters.len() / 2 {
+            true if !self.force => Err(format!(
+                "this step can leave {left} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
+                voters.len()
+            )),
+            loses_quorum => Ok(loses_quorum),
+        }
+    }
+
+    fn check_own_node(&mut self, target: &Target, works_offline: bool) -> Result<(), String> {
+        let Some(own) = &self.facts.own else { return Ok(()) };
+        let is_hit = match target {
+            Target::Name(node) => node == own,
+            // An earlier drill can make any voter the leader.
+            Target::Leader if !self.plan.drills.is_empty() => self.facts.voters.contains(own),
+            Target::Leader => self.facts.leader.as_ref() == Some(own),
+            Target::Follower | Target::Random => false,
+        };
+        self.plan.hits_own |= is_hit;
+        if is_hit && !works_offline { Err(self.facts.own_node_is_needed()) } else { Ok(()) }
+    }
+
     fn end(&mut self, ending: &Ending) -> Result<(), String> {
-        let may_end = |(kind, target): &(DrillKind, Target)| ending.covers(*kind, name(target).or(ending.node.as_deref()));
+        let may_end = |(kind, target): &(DrillKind, Target)| {
+            ending.covers(*kind, name(target).or(ending.node.as_deref()))
+        };
         if let Some(node) = ending.node.as_ref().filter(|_| !self.running.iter().any(may_end)) {
-            return Err(format!("no earlier step stops {node}: remove this step, or use 'heal' after 'isolate'"));
+            return Err(format!(
+                "no earlier step stops {node}: remove this step, or use 'heal' after 'isolate'"
+            ));
         }
         self.running.retain(|(kind, target)| !ending.covers(*kind, name(target)));
         Ok(())

@@ -20,7 +20,13 @@ fn facts() -> Facts {
         state: if name == "off" { NodeState::Down } else { NodeState::Running },
     };
     let voters = NODES[..3].iter().map(ToString::to_string).collect();
-    Facts { nodes: NODES.map(node).into(), voters, own: Some("alpha".into()) }
+    Facts {
+        nodes: NODES.map(node).into(),
+        voters,
+        leader: Some("alpha".into()),
+        own: None,
+        has_socket: false,
+    }
 }
 
 fn read(text: &str) -> Result<Scenario, String> {
@@ -54,7 +60,8 @@ fn a_drill_lasts_until_the_step_that_ends_it_or_until_the_last_outage_is_judged(
         ("partition alpha,beta,off,10-observer gamma", "isolate gamma 45"),
     ] {
         let drills = plan_of(&timeline(steps), false).unwrap().drills;
-        let drills: Vec<_> = drills.iter().map(|d| format!("{} {} {}", d.kind, d.target, d.seconds)).collect();
+        let drills: Vec<_> =
+            drills.iter().map(|d| format!("{} {} {}", d.kind, d.target, d.seconds)).collect();
         assert_eq!(drills.join(", "), expected, "{steps}");
     }
 }
@@ -88,7 +95,10 @@ fn other_steps_are_refused_with_their_line_and_a_remedy() {
     }
     for (text, expected) in [
         ("nodes: 3", "2: this cluster has 5 nodes"),
-        ("images: [{build: apps/shop, tag: 'shop:1'}]", "2: a scenario must not replace the cluster's images"),
+        (
+            "images: [{build: apps/shop, tag: 'shop:1'}]",
+            "2: a scenario must not replace the cluster's images",
+        ),
         ("setup: [skein address-pool add 192.0.2.0/28]", "2: this command could change"),
         ("duration: 1h\ntimeline: [{at: 1s, do: kill beta}]", "3: this drill could last 3634s"),
     ] {
@@ -108,7 +118,9 @@ fn expectations_and_changes_to_the_runs_own_objects_are_allowed() {
 
 #[test]
 fn overlapping_faults_of_voters_need_force() {
-    for steps in ["kill alpha; isolate beta", "kill leader; kill random", "kill leader; start beta; kill gamma"] {
+    for steps in
+        ["kill alpha; isolate beta", "kill leader; kill random", "kill leader; start beta; kill gamma"]
+    {
         let error = plan_of(&timeline(steps), false).unwrap_err();
         assert!(error.contains("1 of 3 voters") && error.contains("--force"), "{steps}: {error}");
         let drills = plan_of(&timeline(steps), true).unwrap().drills;
@@ -144,11 +156,25 @@ fn probes_use_the_clusters_own_names_and_ranges() {
 }
 
 #[test]
-fn the_example_runs_in_both_places_and_warns_a_target_node() {
-    let text = std::fs::read_to_string(examples().join("../drills/kill-leader.yaml")).unwrap();
-    Scenario::parse(&text, "test", &examples().join("../drills"), &Site::testbed(None)).unwrap();
-    let scenario = read(&text.replace("[web.yaml]", "[../drills/web.yaml]")).unwrap();
-    let plan = Plan::new(&scenario, &facts(), &mut Objects::new("default"), false).unwrap();
-    let lines = plan.describe(&scenario, &facts());
-    assert!(lines.last().unwrap().starts_with("This machine is alpha"), "{lines:?}");
+fn this_machine_is_a_target_only_if_the_run_can_do_without_the_api_meanwhile() {
+    let plan = |own: &str, has_socket, probe: &str, steps| {
+        let facts = Facts { own: Some(own.into()), has_socket, ..facts() };
+        let scenario = read(&format!("probes: [{probe}]\n{}", timeline(steps))).unwrap();
+        let plan = Plan::new(&scenario, &facts, &mut Objects::new("default"), true).ok()?;
+        Some(plan.describe(&scenario, &facts).last().unwrap().starts_with("This machine is"))
+    };
+    let (outside, warned, spared) = ("tcp: 'any-node:80'", Some(true), Some(false));
+    assert_eq!(plan("alpha", true, outside, "kill leader; start; skein get pods"), warned);
+    assert_eq!(plan("alpha", true, outside, "kill leader; skein get pods; start"), None);
+    assert_eq!(plan("alpha", true, outside, "kill beta; kill alpha"), None);
+    assert_eq!(plan("alpha", true, "dns: web", "kill leader"), None);
+    assert_eq!(plan("alpha", false, outside, "kill leader"), None);
+    assert_eq!(plan("alpha", true, "dns: web", "kill follower; kill random"), spared);
+    assert_eq!(plan("beta", true, "dns: web", "kill leader; skein get pods"), spared);
+    assert_eq!(plan("beta", true, "dns: web", "kill leader; start; kill leader"), None);
+}
+
+#[test]
+fn the_example_is_also_valid_in_the_testbed() {
+    Scenario::read(&examples().join("../drills/kill-leader.yaml"), &Site::testbed(None)).unwrap();
 }

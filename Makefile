@@ -100,7 +100,7 @@ leaks: ## Create and delete pods, with and without an agent, and check for leake
 	@scripts/setup.sh test
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade takeover removal example doctor devices memory swap unit network shutdown plug reset debian13 arm64)
+vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade takeover removal example doctor devices memory swap unit network drills shutdown plug reset debian13 arm64)
 	@scripts/setup.sh vm package
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)

@@ -135,7 +135,8 @@ impl Drills {
             self.end_here(&own.record.drill.id).await?;
             result.stopped.push(own.current());
         }
-        let selected = self.others(&self.view().await).filter(|record| is_selected(&record.drill.node));
+        let view = self.view().await;
+        let selected = self.others(&view).filter(|record| is_selected(&record.drill.node));
         let stops = selected.map(async |record| (record.current(), self.stop_remote(&record).await));
         for (drill, is_confirmed) in join_all(stops).await {
             match is_confirmed {

@@ -11,7 +11,7 @@ PATIENCE=${PATIENCE:-3}
 cd "$(dirname "$0")/../.."
 # The first three, debian13 and arm64 have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/run.
-checks=(upgrade takeover removal example doctor devices memory swap unit network shutdown plug reset debian13 arm64)
+checks=(upgrade takeover removal example doctor devices memory swap unit network drills shutdown plug reset debian13 arm64)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -258,6 +258,68 @@ check_network() {
         if within 3 "answers after a restart of $unit" answers 1; then ok "network: the service after a restart of $unit"; else fail "network: the service after a restart of $unit"; fi
         within 60 "answers again" answers 1
     done
+}
+
+# Drills on host2. Every `on 2` uses an SSH connection that was opened before them.
+check_drills() {
+    local length=$((15 * PATIENCE)) before agent began
+    # drill KIND SECONDS. A slow voter makes the cluster refuse, so this retries.
+    drill() { within 20 "the $1 drill starts" quietly 1 "skein chaos $1 host2 --for $2 --yes"; }
+    is() { on 1 "skein node ls | grep '^host2 ' | grep -qw $1"; }
+    # becomes WHAT STATE
+    becomes() { if within 30 "host2 is $2" is "$2"; then ok "drills: $1"; else fail "drills: $1"; fi; }
+    # Whether host2's kernel accepts or refuses a connection: curl exits with 28 on a timeout.
+    api_responds() { [ "$(testbed shell outside sh -c "curl -sk --noproxy '*' --connect-timeout 2 -o /dev/null http://$(address 2):6443; echo \$?")" != 28 ]; }
+    api() { if api_responds; then echo responds; else echo silent; fi; }
+    banner() { testbed shell outside timeout 20 bash -c "head -c4 </dev/tcp/$(address 2)/$1" || true; }
+    unit() { on 2 systemctl show -p ActiveState -p MainPID -p NRestarts skein | xargs; }
+    restarts() { field drilled .status.containerStatuses[0].restartCount; }
+
+    pod drilled host2 'exec sleep 1000000'
+    started drilled
+    before=$(process 2 drilled)
+    on 2 systemd-run -q --unit second-sshd /usr/sbin/sshd -D -p 30022 -o PidFile=none
+    within 20 "the second sshd listens" on 2 'ss -Hltn sport = 30022 | grep -q .'
+    expect "drills: by default" "$(on 1 'skein chaos kill host2 --yes 2>&1' | grep -o 'drills are disabled')" "drills are disabled"
+    quietly 1 skein chaos enable
+
+    drill isolate $length
+    began=$SECONDS
+    on 2 systemctl stop --no-block skein
+    expect "drills: the API and new SSH connections while isolated" "$(api) $(banner 22) $(banner 30022)" "silent SSH- SSH-"
+    becomes "an isolated node is dead" dead
+    within $length "the isolation ends" api_responds
+    local late=$((SECONDS - began - length))
+    if [ $late -ge -5 ] && [ $late -le 10 ]; then ok "drills: the kernel ends the isolation $late s late"; else fail "drills: the kernel ends the isolation $late s late"; fi
+    on 2 systemctl start skein
+    becomes "it returns" alive
+    expect "drills: leftover tables" "$(on 2 'nft list tables | grep -c skein_drill')" 0
+
+    agent=$(unit)
+    drill stop-agent $length
+    becomes "a stopped agent is away" agent-away
+    within $length "the agent starts by itself" is alive
+    expect "drills: the unit and the container after stop-agent" "$(unit) $(process 2 drilled)" "$agent $before"
+
+    drill kill 1h
+    becomes "a killed node is dead" dead
+    on 2 systemctl restart skein
+    says "drills: containers of a killed node after a restart of its unit" 0 2 'pgrep -xf "sleep 1000000" | wc -l'
+    expect "drills: the API and SSH while killed" "$(api) $(banner 22)" "silent SSH-"
+    expect "drills: the status on another node" "$(on 3 skein chaos status -o json | jq -r '.drills[] | .kind + " " + .node')" "kill host2"
+    expect "drills: a second one" "$(on 1 'skein chaos isolate host3 --yes 2>&1' | grep -o 'would lose its quorum')" "would lose its quorum"
+    quietly 3 skein chaos stop
+    becomes "another node stops it" alive
+    within 60 "the pod restarts" eval '[ "$(restarts)" = 1 ] && runs drilled' || true
+    expect "drills: restarts after kill" "$(restarts)" 1
+
+    drill isolate 1h
+    pull_the_plug 2
+    power_on 2
+    becomes "a reboot ends it" alive
+    says "drills: starts and ends in the history" "4 4" 1 'echo $(for event in Started Ended; do skein cluster history | grep -c Drill$event; done)'
+    quietly 1 skein chaos disable
+    remove drilled
 }
 
 check_shutdown() {

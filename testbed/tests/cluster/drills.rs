@@ -57,10 +57,8 @@ fn responds(world: &World, host: usize, port: u16) -> bool {
 
 /// Whether any machine answers ARP for the load balancer's address.
 fn is_claimed(world: &World) -> bool {
-    let line = format!(
-        "ip neigh flush to {BALANCER}; curl -s -m 0.5 --noproxy '*' {BALANCER}; ip neigh show {BALANCER}"
-    );
-    world.bed.outside().run(["sh", "-c", &line]).unwrap().stdout.contains("lladdr")
+    let claimed = world.bed.outside().within(|| netfabric::arp::claimed(&[BALANCER.parse().unwrap()].into()));
+    !claimed.unwrap().unwrap().is_empty()
 }
 
 fn has_rules(world: &World, host: usize) -> bool {
@@ -224,8 +222,7 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
 
     chaos(world, witness, &isolate);
     world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
-    let parent = world.host(victim).cgroup_parent();
-    sh(world, victim, &format!("skein node reset --yes --cgroup-parent {parent}"));
+    sh(world, victim, "skein node reset --yes");
     assert!(!has_rules(world, victim));
     bystanders.assert_unaffected(world, victim);
 }

@@ -194,7 +194,8 @@ pub async fn run(drills: Arc<Drills>) {
             (Some(record), None) => records::finish(cluster, record).await,
             // The local state may be older than the drill.
             (None, Some(running)) => {
-                if cluster.store.linearizable().await.is_some_and(|view| recorded(&view).is_none()) {
+                let confirmed = cluster.store.linearizable().await;
+                if confirmed.is_some_and(|view| recorded(&view).is_none()) {
                     let _ = drills.end_here(&running.id).await;
                 }
             }

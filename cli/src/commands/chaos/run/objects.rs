@@ -197,7 +197,8 @@ impl Objects {
 
     /// Plans the pods that send probes inside the cluster, and describes them.
     pub async fn add_prober(&mut self, client: &Client, image: &str) -> Result<String, CommandError> {
-        let labels = json!({LABEL: self.id});
+        // With the run's label as its selector, it would adopt the manifests' pods.
+        let labels = json!({"skein.dev/chaos-prober": self.id});
         let container = json!({
             "name": "prober", "image": image,
             "command": ["sh", "-c", "trap exit TERM; while :; do sleep 3600 & wait; done"],
@@ -208,7 +209,7 @@ impl Objects {
         });
         let manifest = json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet",
-            "metadata": {"name": format!("chaos-prober-{}", self.id), "labels": labels},
+            "metadata": {"name": format!("chaos-prober-{}", self.id), "labels": {LABEL: self.id}},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": {
                 "automountServiceAccountToken": false, "terminationGracePeriodSeconds": 1,
                 "tolerations": [{"operator": "Exists"}], "containers": [container],

@@ -4,6 +4,7 @@
 //! default, and a field's name and type never change. Stored objects and documents of other formats stay JSON.
 
 mod cluster;
+mod drills;
 mod images;
 mod rebalancing;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod tests;
 mod users;
 
 pub use cluster::*;
+pub use drills::*;
 pub use images::*;
 pub use rebalancing::*;
 pub use users::*;

@@ -52,6 +52,13 @@ pub enum ClientError {
 }
 
 fn no_agent(path: &Path, cause: &std::io::Error) -> String {
+    let drill = path.parent().and_then(agent::drills::local::running).map(|own| own.current());
+    if let Some(drill) = drill.filter(|drill| drill.kind != api::skein_v1::DrillKind::Isolate) {
+        return format!(
+            "a drill has stopped the agent on this node for another {}s: use another node, or run 'skein chaos stop'",
+            drill.remaining_seconds
+        );
+    }
     let path = path.display();
     match cause.kind() {
         ErrorKind::PermissionDenied => format!(
@@ -154,12 +161,17 @@ impl Client {
         self.socket().is_none()
     }
 
-    /// The namespace of the kubeconfig's context.
-    pub fn namespace(&self) -> Option<&str> {
+    /// The kubeconfig's context, if the client uses one.
+    pub fn context(&self) -> Option<&kubeconfig::Context> {
         match &self.0 {
-            Transport::Remote(remote) => remote.context.namespace.as_deref(),
+            Transport::Remote(remote) => Some(&remote.context),
             _ => None,
         }
+    }
+
+    /// The namespace of the kubeconfig's context.
+    pub fn namespace(&self) -> Option<&str> {
+        self.context()?.namespace.as_deref()
     }
 
     /// Adds the remedy to an authentication or authorization error.

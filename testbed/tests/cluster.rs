@@ -35,6 +35,8 @@ mod distribution;
 mod doctor;
 #[path = "cluster/drain.rs"]
 mod drain;
+#[path = "cluster/drills.rs"]
+mod drills;
 #[path = "cluster/exhaustion.rs"]
 mod exhaustion;
 #[path = "cluster/fabric.rs"]
@@ -127,6 +129,8 @@ mod released;
 mod restart_without_quorum;
 #[path = "cluster/rollouts.rs"]
 mod rollouts;
+#[path = "cluster/scenario_drills.rs"]
+mod scenario_drills;
 #[path = "cluster/scheduling.rs"]
 mod scheduling;
 #[path = "cluster/secrets.rs"]

@@ -1,46 +1,34 @@
-//! A running cluster together with a run's clock, event log and interrupt flag.
+//! A scenario's session on a test cluster, where commands can also run on a chosen node.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
+use rand::rngs::StdRng;
+use scenario::cluster::Failure;
+use scenario::session::interrupt;
+pub use scenario::session::{COMMAND_LIMIT, INTERRUPTED, RunError, StopOnDrop, items, lock, repeat, text};
 use serde_json::Value;
 
 use crate::clock;
-use crate::cluster::{Cluster, ClusterError, NodeState};
-use crate::process::CommandFailed;
-use crate::report::{Event, EventKind, terminal};
+use crate::cluster::{Applied, Cluster, ClusterError, Fault, NodeState, NodeStatus};
+use crate::process::Output;
 
-pub const INTERRUPTED: u8 = 130;
-pub const COMMAND_LIMIT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(50);
+/// Sets `$pid` to a process of the node's prober pod, or exits with [`NO_PROBER`]. The pod is entered with
+/// nsenter, because `skein exec` needs the agent, which a fault may have stopped.
+pub const FIND_PROBER: &str = "pid=; for p in /proc/[0-9]*; do if [ -e $p/root/testbed-prober ] && \
+    read -r name <$p/comm && [ \"$name\" = httpd ]; then pid=${p#/proc/}; break; fi; done; [ -n \"$pid\" ] || exit 77";
+const NO_PROBER: i32 = 77;
 
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    #[error("expected: {expected}\n     but: {found}")]
-    Expected { expected: String, found: String },
-    #[error("interrupted")]
-    Interrupted,
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error(transparent)]
-    Command(#[from] CommandFailed),
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
+pub type Session = scenario::session::Session<Cluster>;
 
-pub struct Session {
-    pub cluster: Cluster,
-    interrupted: Arc<AtomicBool>,
-    begun: Instant,
-    events: Mutex<Vec<Event>>,
-}
-
-impl RunError {
-    pub fn expected(expected: impl Into<String>, found: impl Into<String>) -> RunError {
-        RunError::Expected { expected: expected.into(), found: found.into() }
+impl From<ClusterError> for RunError {
+    fn from(error: ClusterError) -> RunError {
+        RunError::Cluster(error.into())
     }
 }
 
@@ -53,146 +41,124 @@ pub fn on_interrupt() -> io::Result<Arc<AtomicBool>> {
     let flag = Arc::clone(&interrupted);
     clock::thread("signals", move || {
         while signals.wait().is_ok() {
-            if flag.swap(true, Ordering::Relaxed) {
-                std::process::exit(i32::from(INTERRUPTED));
-            }
-            eprintln!("Stopping. Interrupt again to exit at once.");
+            interrupt(&flag);
         }
     })?;
     Ok(interrupted)
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The elements of a JSON array; none if it is something else.
-pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-pub fn text<'v>(object: &'v Value, pointer: &str) -> &'v str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Whether a Pod or Node has the condition `Ready`.
-pub fn is_ready(object: &Value) -> bool {
-    items(&object["status"]["conditions"]).any(|c| c["type"] == "Ready" && c["status"] == "True")
-}
-
-/// Tells background threads to end when it is dropped, so that no early return leaves them running.
-pub struct StopOnDrop<'f>(pub &'f AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Calls `work` with a pause in between until `stop` is set.
-pub fn repeat(stop: &AtomicBool, pause: Duration, mut work: impl FnMut()) {
-    while !stop.load(Ordering::Relaxed) {
-        work();
-        clock::poll(pause, PAUSE, || stop.load(Ordering::Relaxed).then_some(()));
-    }
-}
-
-impl Session {
-    pub fn new(cluster: Cluster, interrupted: Arc<AtomicBool>) -> Session {
-        Session { cluster, interrupted, begun: clock::now(), events: Mutex::default() }
+impl scenario::cluster::Cluster for Cluster {
+    fn nodes(&self) -> Vec<NodeStatus> {
+        Cluster::nodes(self)
     }
 
-    /// Makes now the time zero of the timeline.
-    pub fn begin(&mut self) {
-        terminal::print("The timeline starts.");
-        self.begun = clock::now();
-        lock(&self.events).clear();
+    fn leader(&self) -> Option<String> {
+        Cluster::leader(self)
     }
 
-    pub fn now_ms(&self) -> u64 {
-        self.begun.elapsed().as_millis() as u64
+    fn pods(&self, leader: &str, limit: Duration) -> Result<Value, Failure> {
+        Ok(json(self, leader, &["get", "pods", "-A"], limit)?)
     }
 
-    pub fn is_interrupted(&self) -> bool {
-        self.interrupted.load(Ordering::Relaxed)
+    fn inject(&self, fault: &Fault, rng: &mut StdRng) -> Result<Applied, Failure> {
+        Ok(Cluster::inject(self, fault, rng)?)
     }
 
-    pub fn record(&self, at_ms: u64, kind: EventKind, text: String, nodes: Vec<String>) {
-        let event = Event { at_ms, kind, text, nodes };
-        terminal::event(&event);
-        lock(&self.events).push(event);
+    fn apply(&self, manifest: &str) -> Result<(), Failure> {
+        skein(self, &["apply", "-f", "-"], manifest.as_bytes(), COMMAND_LIMIT)?;
+        Ok(())
     }
 
-    pub fn note(&self, text: String) {
-        self.record(self.now_ms(), EventKind::Note, text, Vec::new());
+    fn skein(&self, args: &[&str], limit: Duration) -> Result<String, Failure> {
+        Ok(skein(self, args, b"", limit)?)
     }
 
-    pub fn events(&self) -> Vec<Event> {
-        lock(&self.events).clone()
+    fn connect(&self, to: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
+        self.outside().connect(to, limit)
     }
 
-    pub fn sleep(&self, duration: Duration) -> Result<(), RunError> {
-        let interrupted = clock::poll(duration, PAUSE / 5, || self.is_interrupted().then_some(()));
-        interrupted.map_or(Ok(()), |()| Err(RunError::Interrupted))
+    fn run_outside(&self, argv: &[&str]) -> io::Result<Output> {
+        let variables = self.client_environment();
+        let env = ["env"].into_iter().chain(variables.iter().map(String::as_str));
+        self.outside().run(env.chain(argv.iter().copied()))
     }
 
-    /// Polls until `look` succeeds. On a timeout, the error holds what `look` saw last.
-    pub fn wait<T>(
-        &self,
-        expected: &str,
-        limit: Duration,
-        mut look: impl FnMut() -> Result<Result<T, String>, RunError>,
-    ) -> Result<T, RunError> {
-        let (begun, limit) = (clock::now(), self.cluster.scaled(limit));
-        loop {
-            let seen = match look() {
-                Ok(Ok(found)) => return Ok(found),
-                Ok(Err(seen)) => seen,
-                Err(error) => error.to_string(),
-            };
-            if begun.elapsed() >= limit {
-                return Err(RunError::expected(format!("{expected} within {limit:?}"), seen));
+    fn run_inside(&self, node: &str, argv: &[&str], limit: Duration) -> Result<Output, Failure> {
+        let seconds = limit.as_secs_f64();
+        let script = format!(
+            "{FIND_PROBER}; exec timeout -s KILL {seconds} nsenter -t $pid -m -n -p -r -w /bin/busybox \"$@\""
+        );
+        let argv = [&["sh", "-c", &script, "probe"], argv].concat();
+        match self.run(node, &argv, b"", limit + Duration::from_secs(5))? {
+            output if output.code() == Some(NO_PROBER) => {
+                Err(format!("the prober pod is not running on {node}").into())
             }
-            self.sleep((begun.elapsed() / 10).clamp(PAUSE, PAUSE * 10))?;
+            output => Ok(output),
         }
     }
 
-    pub fn nodes_in(&self, states: &[NodeState]) -> Vec<String> {
-        let nodes = self.cluster.nodes().into_iter();
-        nodes.filter(|node| states.contains(&node.state)).map(|node| node.name).collect()
+    fn scaled(&self, limit: Duration) -> Duration {
+        Cluster::scaled(self, limit)
     }
+}
 
+fn json(cluster: &Cluster, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError> {
+    let argv = [&["skein"], args, &["-o", "json"]].concat();
+    let output = cluster.run(node, &argv, b"", limit)?.ok()?;
+    serde_json::from_str(&output)
+        .map_err(|error| RunError::expected(format!("JSON from `{}`", argv.join(" ")), error.to_string()))
+}
+
+fn api_node(cluster: &Cluster) -> Result<String, RunError> {
+    let running = cluster.nodes().into_iter().filter(|node| node.state == NodeState::Running);
+    let running: Vec<String> = running.map(|node| node.name).collect();
+    let node = cluster.leader().filter(|leader| running.contains(leader)).or(running.first().cloned());
+    node.ok_or_else(|| RunError::expected("a node with a running agent", "there is none"))
+}
+
+fn skein(cluster: &Cluster, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError> {
+    Ok(cluster.run(&api_node(cluster)?, &[&["skein"], args].concat(), stdin, limit)?.ok()?)
+}
+
+/// Commands on the nodes of a session's cluster.
+pub trait OnNodes {
     /// The standard output of a command that must succeed.
-    pub fn ok(&self, node: &str, argv: &[&str]) -> Result<String, RunError> {
-        Ok(self.cluster.run(node, argv, b"", COMMAND_LIMIT)?.ok()?)
-    }
+    fn ok(&self, node: &str, argv: &[&str]) -> Result<String, RunError>;
 
     /// The output of `skein ARGS -o json` on a node.
-    pub fn json(&self, node: &str, args: &[&str]) -> Result<Value, RunError> {
+    fn json(&self, node: &str, args: &[&str]) -> Result<Value, RunError> {
         self.json_within(node, args, COMMAND_LIMIT)
     }
 
-    pub fn json_within(&self, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError> {
-        let argv = [&["skein"], args, &["-o", "json"]].concat();
-        let output = self.cluster.run(node, &argv, b"", limit)?.ok()?;
-        serde_json::from_str(&output)
-            .map_err(|error| RunError::expected(format!("JSON from `{}`", argv.join(" ")), error.to_string()))
-    }
+    fn json_within(&self, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError>;
 
     /// The node to send commands to: the leader, or else any node with a running agent.
-    pub fn api_node(&self) -> Result<String, RunError> {
-        let running = self.nodes_in(&[NodeState::Running]);
-        let node =
-            self.cluster.leader().filter(|leader| running.contains(leader)).or(running.first().cloned());
-        node.ok_or_else(|| RunError::expected("a node with a running agent", "there is none"))
-    }
+    fn api_node(&self) -> Result<String, RunError>;
 
-    pub fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError> {
-        Ok(self.cluster.run(&self.api_node()?, &[&["skein"], args].concat(), stdin, limit)?.ok()?)
-    }
+    fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError>;
 
     /// Keeps the agents' logs and what decides where a request goes, because the nodes are about to vanish.
-    pub fn keep_evidence(&self, directory: &std::path::Path) -> io::Result<()> {
+    fn keep_evidence(&self, directory: &Path) -> io::Result<()>;
+}
+
+impl OnNodes for Session {
+    fn ok(&self, node: &str, argv: &[&str]) -> Result<String, RunError> {
+        Ok(self.cluster.run(node, argv, b"", COMMAND_LIMIT)?.ok()?)
+    }
+
+    fn json_within(&self, node: &str, args: &[&str], limit: Duration) -> Result<Value, RunError> {
+        json(&self.cluster, node, args, limit)
+    }
+
+    fn api_node(&self) -> Result<String, RunError> {
+        api_node(&self.cluster)
+    }
+
+    fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError> {
+        skein(&self.cluster, args, stdin, limit)
+    }
+
+    fn keep_evidence(&self, directory: &Path) -> io::Result<()> {
         const EVIDENCE: [&str; 9] = [
             "skein cluster status",
             "skein get pods -A -o wide",

@@ -36,6 +36,8 @@ pub struct Config {
     pub pod_max_pids: Option<i64>,
     /// Whether pods are evicted for `ephemeral-storage` limits and under disk pressure.
     pub evicts_for_storage: bool,
+    /// How long the logs of deleted pods are kept.
+    pub keep_deleted_logs: Duration,
     /// Whether the listeners limit each client and time out idle or stalled ones.
     pub limits_clients: bool,
     /// Whether pods and listeners keep running after this node has been removed from the cluster.
@@ -67,6 +69,7 @@ impl Default for Config {
             cgroup_parent: "/skein".into(),
             pod_max_pids: None,
             evicts_for_storage: true,
+            keep_deleted_logs: Duration::from_secs(24 * 3600),
             limits_clients: true,
             serves_after_removal: false,
             name: None,

@@ -3,6 +3,7 @@
 //! It is written only when something changes. There is no heartbeat.
 
 pub(crate) mod build;
+pub(crate) mod deleted_logs;
 pub(crate) mod disks;
 pub(crate) mod dns;
 pub(crate) mod fabric;

@@ -4,11 +4,13 @@
 //! default, and a field's name and type never change. Stored objects and documents of other formats stay JSON.
 
 mod cluster;
+mod diagnostics;
 mod images;
 #[cfg(test)]
 mod tests;
 mod users;
 
 pub use cluster::*;
+pub use diagnostics::*;
 pub use images::*;
 pub use users::*;

@@ -24,8 +24,8 @@ pub use bundle::BundleError;
 pub use cgroup::{CgroupError, Counters, Process, Usage};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{
-    Attached, Config, Events, ExecEnd, ExecError, ExecSession, Input, OciRuntime, OpenError, PrepareError,
-    Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal, VolumeError,
-    mount_points_below,
+    Attached, Config, DeletedPod, Events, ExecEnd, ExecError, ExecSession, Input, LogRetention, OciRuntime,
+    OpenError, PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal,
+    VolumeError, mount_points_below,
 };
 pub use sys::{terminal_size, use_builtin_name_services};

@@ -45,6 +45,8 @@ pub enum LogError {
     UnknownPod,
     #[error("the container has not started yet: check its status for the reason")]
     UnknownContainer,
+    #[error("no log of this container was kept")]
+    NotKept,
     #[error("the container has not been restarted: there is no previous log")]
     NoPrevious,
     #[error("cannot read the log {path}: {source}")]

@@ -9,6 +9,7 @@ mod attach;
 mod changes;
 mod client;
 mod container;
+mod deleted;
 mod devices;
 mod dial;
 mod exec;
@@ -40,6 +41,7 @@ use tokio::sync::mpsc;
 pub use attach::{Attached, Input};
 pub use client::ShimError;
 pub use container::{StartError, StopError};
+pub use deleted::{DeletedPod, LogRetention};
 pub use exec::{ExecEnd, ExecError, ExecSession};
 pub use mounts::mount_points_below;
 pub use prepare::PrepareError;
@@ -72,6 +74,7 @@ pub struct Config {
     pub executable: PathBuf,
     pub log_max_bytes: u64,
     pub log_max_files: u32,
+    pub log_retention: LogRetention,
     /// The timeout of one OCI runtime call.
     pub operation_limit: Duration,
 }
@@ -86,6 +89,7 @@ impl Default for Config {
             executable: "/proc/self/exe".into(),
             log_max_bytes: 10 << 20,
             log_max_files: 5,
+            log_retention: LogRetention::default(),
             operation_limit: Duration::from_secs(30),
         }
     }
@@ -131,6 +135,7 @@ pub(crate) struct Inner {
     pub host: HostFacts,
     pub executable: OwnedFd,
     pods: Mutex<BTreeMap<PodUid, Arc<Pod>>>,
+    deleted: deleted::Index,
     deadlines: Mutex<guard::Deadlines>,
     events: mpsc::UnboundedSender<Event>,
     _lock: Flock<File>,
@@ -235,6 +240,7 @@ impl Inner {
         let deadlines =
             guard::read(&shared).map_err(|source| OpenError::Io { path: shared.deadlines, source })?;
         let deadlines = Mutex::new(deadlines);
+        let deleted = deleted::Index::load(&paths, config.log_retention);
         Ok(Self {
             config,
             paths,
@@ -244,6 +250,7 @@ impl Inner {
             host,
             executable,
             pods,
+            deleted,
             deadlines,
             events,
             _lock: lock,

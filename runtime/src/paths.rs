@@ -20,6 +20,19 @@ impl Paths {
         self.data.join("pods")
     }
 
+    /// Inside the pods' directory, which may be a file system of its own, and not a valid UID.
+    pub fn deleted_pods(&self) -> PathBuf {
+        self.pods().join(".deleted")
+    }
+
+    pub fn deleted_pod(&self, uid: &PodUid) -> PathBuf {
+        self.deleted_pods().join(uid.as_str())
+    }
+
+    pub fn deleted_log(&self, uid: &PodUid, container: &ContainerName, attempt: u32) -> PathBuf {
+        self.deleted_pod(uid).join(container.as_str()).join(format!("{attempt}.log"))
+    }
+
     pub fn run_pods(&self) -> PathBuf {
         self.run.join("pods")
     }
@@ -75,8 +88,12 @@ impl PodPaths {
         self.data.join("volumes").join(name.as_str())
     }
 
+    pub fn all_logs(&self) -> PathBuf {
+        self.data.join("logs")
+    }
+
     pub fn logs(&self, container: &ContainerName) -> PathBuf {
-        self.data.join("logs").join(container.as_str())
+        self.all_logs().join(container.as_str())
     }
 
     pub fn log(&self, container: &ContainerName, attempt: u32) -> PathBuf {
@@ -124,6 +141,9 @@ pub(crate) const MESSAGE: &str = "message";
 
 /// Leads to the PID namespace that the pod's containers share.
 pub(crate) const SHARED_PID: &str = "pidns";
+
+/// Describes a removed pod, next to its logs.
+pub(crate) const DELETED_RECORD: &str = "pod.json";
 
 pub(crate) const SHIM_SOCKET: &str = "shim.sock";
 

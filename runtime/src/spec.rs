@@ -46,6 +46,9 @@ pub struct PodSpec {
     /// Ports of the host that lead to the pod. Kept for whoever sets up its network; the runtime opens none.
     #[serde(default)]
     pub port_mappings: Vec<PortMapping>,
+    /// Identifies who may read the pod's logs after its removal. Without it, they are not kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_uid: Option<String>,
 }
 
 /// A port of the host that leads to one of the pod's.
@@ -85,6 +88,7 @@ impl PodSpec {
             host_ipc: false,
             sysctls: BTreeMap::new(),
             port_mappings: Vec::new(),
+            namespace_uid: None,
         }
     }
 }

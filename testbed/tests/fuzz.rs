@@ -258,6 +258,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
         Err("derived JSON of a proven member, compared with its record"),
     ),
     ("agent/src/server/pod_streams/channels.rs", 1, Err("derived JSON of two numbers, from administrators")),
+    ("agent/src/server/pod_streams/deleted.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/server/skein_api.rs", 1, Err("derived JSON, from administrators")),
     ("agent/src/server/skein_api/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/src/server/skein_api/maintenance.rs", 1, Err("any JSON, from administrators")),

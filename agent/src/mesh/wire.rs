@@ -117,6 +117,11 @@ pub enum Request {
     SignCredential { user: String, lifetime_s: u64 },
     /// Send the report at this path (`crate::monitor::Report`). Answered by `Usage`. From cluster version 5 on.
     Report(String),
+    /// List the deleted pods with this name, or all if it is empty, whose logs the receiver has. Answered by
+    /// `Usage`. From cluster version 5 on.
+    DeletedPods { namespace_uid: String, name: String },
+    /// Like `Logs`, for a deleted pod. From cluster version 5 on.
+    DeletedLogs { namespace_uid: String, name: String, uid: String, container: String, options: LogSelection },
 }
 
 /// The kind of session that a client opens in a container.

@@ -22,8 +22,8 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::node::build::cache;
-use crate::node::images;
 use crate::node::images::Images;
+use crate::node::{deleted_logs, images};
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, Objects, Target, holds};
 use crate::store::decode_object;
@@ -52,11 +52,20 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
     clock::spawn(async move {
         let cluster = &images.cluster;
         let (mut waiting, mut checks) = (BTreeMap::new(), 0u32);
+        let mut is_recheck = false;
         for round in 1u32.. {
             images.catalog.uploads.give_up(clock::millis());
             let (data, before) = (cluster.config.data.clone(), sender.borrow().clone());
             // A disk that hangs keeps its last result.
             if let Ok(shortage) = clock::blocking(move || short(&data, before.is_some())).await {
+                // These logs go first, and that may be enough.
+                if shortage.is_some()
+                    && deleted_logs::release(&runtime).await
+                    && !std::mem::replace(&mut is_recheck, true)
+                {
+                    continue;
+                }
+                is_recheck = false;
                 sender.send_if_modified(|now| std::mem::replace(now, shortage.clone()) != shortage);
             }
             let full = cluster.store.disk_full();
@@ -66,6 +75,7 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
                 None if round.is_multiple_of(COLLECT_WHEN_IDLE) => collect(&runtime, &images, true).await,
                 None => (waiting, checks) = (BTreeMap::new(), 0),
                 Some(why) => {
+                    deleted_logs::release(&runtime).await;
                     if checks.is_multiple_of(COLLECT) {
                         collect(&runtime, &images, false).await;
                     }

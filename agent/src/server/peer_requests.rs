@@ -27,7 +27,7 @@ use crate::node::fabric::{FabricHandle, draining};
 use crate::node::images::{Images, parse_digest};
 use crate::recovery::rebuild::admission::{self, RejoinRequest};
 use crate::recovery::{Recovery, consistency};
-use crate::server::pod_streams::{self, ports, sessions};
+use crate::server::pod_streams::{self, Source, ports, sessions};
 use crate::server::skein_api;
 use crate::{keyring, recovery, timing};
 
@@ -163,7 +163,16 @@ async fn answer(
             admission::handle(&peers.keyring, &peers.incarnations, from, rejoin).await
         }
         Request::Logs { uid, container, options } => {
-            return pod_streams::serve_log(&peers.runtime, &uid, &container, options, send).await;
+            return pod_streams::serve_log(&peers.runtime, Source::Live, &uid, &container, options, send)
+                .await;
+        }
+        Request::DeletedLogs { namespace_uid, name, uid, container, options } => {
+            let source = Source::Deleted { namespace_uid, name };
+            return pod_streams::serve_log(&peers.runtime, source, &uid, &container, options, send).await;
+        }
+        Request::DeletedPods { namespace_uid, name } => {
+            let pods = pod_streams::deleted::here(&peers.runtime, &namespace_uid, &name);
+            Response::Usage(serde_json::to_vec(&pods).unwrap_or_default())
         }
         Request::Exec { uid, container, args, stdin } => {
             let mode = SessionMode::Exec { args, stdin, tty: false };

@@ -168,6 +168,10 @@ impl Asked {
             ("create", ["containers", namespace, name, "start" | "stop" | "restart" | "kill"]) => {
                 core("patch", "pods", namespace, name)
             }
+            ("get", ["deleted-pods", namespace]) => core(verb, "pods/log", namespace, ""),
+            ("get", ["deleted-pods", namespace, name] | ["deleted-pods", namespace, name, "log"]) => {
+                core(verb, "pods/log", namespace, name)
+            }
             ("create", ["attach", namespace, name]) => core(verb, "pods/attach", namespace, name),
             ("create", ["port-forward", namespace, name]) => core(verb, "pods/portforward", namespace, name),
             _ => Attributes::everything(),

@@ -3,6 +3,7 @@
 
 mod channels;
 mod client;
+pub(crate) mod deleted;
 mod exec;
 mod forward;
 mod frames;
@@ -29,7 +30,7 @@ pub(crate) use exec::exec_or_attach;
 pub(crate) use forward::forward;
 pub(crate) use frames::{attach, exec, forward as own_forward};
 pub use frames::{read_frame, write_frame};
-pub(crate) use logs::{log, serve_log};
+pub(crate) use logs::{Source, log, serve_log};
 
 /// Reaches a pod's containers: through the runtime on this node, or through the mesh on another.
 pub struct PodAccess {

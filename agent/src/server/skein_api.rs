@@ -82,6 +82,15 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         (Method::GET, ["containers", namespace, name, "usage"]) => {
             containers::usage(&server.access, namespace, name, query.get("container")).await
         }
+        (Method::GET, ["deleted-pods", namespace]) => {
+            pod_streams::deleted::list(&server.access, namespace, "").await
+        }
+        (Method::GET, ["deleted-pods", namespace, name]) => {
+            pod_streams::deleted::list(&server.access, namespace, name).await
+        }
+        (Method::GET, ["deleted-pods", namespace, name, "log"]) => {
+            pod_streams::deleted::log(&server.access, namespace, name, &query).await
+        }
         (Method::DELETE, ["build-cache"]) => build::prune(&server.builder).await,
         (Method::GET, ["containers", namespace, name, "changes"]) => {
             build::changes(&server.builder, namespace, name, query.get("container")).await

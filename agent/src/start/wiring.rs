@@ -151,6 +151,7 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
         lifecycle: lifecycle.clone(),
     };
     spawn(node::run(status, node::disks::watch(images.clone(), runtime.clone())));
+    spawn(node::deleted_logs::run(cluster.clone(), runtime.clone()));
     spawn(node::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
     spawn(worker::run(host.clone(), events));
     spawn(worker::claims::run(cluster.clone(), objects.clone()));
@@ -247,6 +248,7 @@ async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::Events), Run
         data: config.data.clone(),
         run: config.run.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
+        log_retention: runtime::LogRetention { age: config.keep_deleted_logs, ..Default::default() },
         ..runtime::Config::default()
     };
     Ok(Runtime::open(settings).await?)

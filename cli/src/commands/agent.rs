@@ -54,6 +54,9 @@ pub struct Agent {
     /// Do not evict pods for ephemeral-storage limits or under disk pressure, and ignore ephemeral-storage requests.
     #[arg(long)]
     no_storage_eviction: bool,
+    /// How long the logs of deleted pods stay readable, such as 30m or 7d; 0 erases them with the pod.
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = super::durations::lifetime)]
+    keep_deleted_logs: u64,
     /// Do not limit connections and uploads per client, or close idle and stalled connections (see docs/limits.md).
     #[arg(long)]
     no_client_limits: bool,
@@ -127,6 +130,7 @@ impl Agent {
             cgroup_parent: self.cgroup_parent,
             pod_max_pids: self.pod_max_pids,
             evicts_for_storage: !self.no_storage_eviction,
+            keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
             limits_clients: !self.no_client_limits,
             serves_after_removal: self.serve_after_removal,
             name: self.name,

@@ -1,5 +1,7 @@
 //! `skein logs`: selects containers, and prints or follows their logs.
 
+mod deleted;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -8,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::durations::seconds;
 use super::{CommandError, Scope, pods, resources};
-use crate::client::{Client, escape, start};
+use crate::client::{Client, ClientError, escape, start};
 use crate::output;
 
 /// How often to poll for the container's exit, and the interval.
@@ -20,7 +22,7 @@ const FEW: i64 = 10;
 #[derive(Debug, Args)]
 pub struct Logs {
     /// Pod or container name, or a workload as KIND/NAME.
-    #[arg(required_unless_present = "selector", conflicts_with = "selector")]
+    #[arg(required_unless_present_any = ["selector", "deleted"], conflicts_with = "selector")]
     pod: Option<String>,
     /// Show the logs of all pods that match this label selector.
     #[arg(short = 'l', long)]
@@ -42,6 +44,9 @@ pub struct Logs {
     /// Show the logs of the container's previous run.
     #[arg(short = 'p', long)]
     previous: bool,
+    /// Show the logs of a deleted pod, by name or ID. Without a pod, list the deleted pods whose logs are kept.
+    #[arg(long, conflicts_with_all = ["selector", "follow"])]
+    deleted: bool,
     /// Number of lines to show from the end; -1 shows all.
     #[arg(long, allow_negative_numbers = true)]
     tail: Option<i64>,
@@ -58,6 +63,19 @@ pub struct Logs {
 
 impl Logs {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if self.deleted {
+            return deleted::run(&self, client).await;
+        }
+        match (self.existing(client).await, &self.pod) {
+            (Err(CommandError::Client(ClientError::Api { code: 404, message, object })), Some(word)) => {
+                let message = deleted::with_hint(client, &self.scope.namespace, word, message).await;
+                Err(ClientError::Api { code: 404, message, object }.into())
+            }
+            (result, _) => result,
+        }
+    }
+
+    async fn existing(&self, client: &Client) -> Result<(), CommandError> {
         if self.selector.is_some() || self.all_containers || self.prefix {
             return self.several(client).await;
         }
@@ -134,13 +152,7 @@ impl Logs {
                 let path = self.path(&resources::path(kind, namespace, name), &container, tail);
                 match client.stream(&path, "*/*").await {
                     Ok(body) if self.follow => start(pass(body, prefix, lines.clone())),
-                    Ok(body) => {
-                        let (lines, mut shown) = mpsc::channel(16);
-                        start(pass(body, prefix, lines));
-                        while let Some(line) = shown.recv().await {
-                            output::write(&line);
-                        }
-                    }
+                    Ok(body) => print_lines(body, prefix).await,
                     // A container that has not started does not prevent reading the others.
                     Err(error) => {
                         output::warn(&format!("{name}/{container}: {error}"));
@@ -159,6 +171,14 @@ impl Logs {
             Some(error) if pods.len() == 1 => Err(error.into()),
             _ => Ok(()),
         }
+    }
+}
+
+async fn print_lines(body: hyper::body::Incoming, prefix: String) {
+    let (lines, mut shown) = mpsc::channel(16);
+    start(pass(body, prefix, lines));
+    while let Some(line) = shown.recv().await {
+        output::write(&line);
     }
 }
 

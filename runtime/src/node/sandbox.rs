@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::adopt;
 use super::client::ShimError;
 use super::pod::Pod;
-use super::{Inner, OciRuntime, Runtime, blocking, executable, mounts, namespaces};
+use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces};
 use crate::cgroup::CgroupError;
 use crate::ids::PodUid;
 use crate::shim::protocol::Call;
@@ -61,7 +61,8 @@ impl Runtime {
         Ok(Sandbox { network_namespace: (!spec.host_network).then_some(network) })
     }
 
-    /// Kills what runs and removes every trace: processes, cgroups, mounts, namespaces, files, logs.
+    /// Kills what runs and removes every trace: processes, cgroups, mounts, namespaces, files, and the logs
+    /// unless `Config::log_retention` keeps them.
     /// Idempotent; stop the containers first if they are to end gracefully.
     pub async fn remove_pod(&self, uid: &PodUid) -> Result<(), SandboxError> {
         let inner = &self.inner;
@@ -72,6 +73,8 @@ impl Runtime {
         };
         if let Some(pod) = &pod {
             end_shim(inner, pod, uid).await?;
+            let (inner, state) = (Arc::clone(inner), pod.state());
+            blocking(move || deleted::keep(&inner, state)).await;
         }
         let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());
         blocking(move || clear(&inner_too, &uid_too)).await?;

@@ -149,11 +149,12 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
                 "usage" | "changes" => is_get,
+                _ if path.contains("/deleted-pods/") => is_get,
                 _ => is_post && last != "commit",
             };
             match last {
                 "registry" => add(&path, is_get, Needs::Login),
-                _ => add(&path, is_allowed && path.contains("/team/"), Needs::NamespaceAdmin),
+                _ => add(&path, is_allowed && format!("{path}/").contains("/team/"), Needs::NamespaceAdmin),
             }
         }
         ["/healthz", "/livez", "/readyz"].iter().for_each(|path| add(path, true, Needs::Nothing));

@@ -385,6 +385,7 @@ impl PodTask {
         let spec =
             spec::sandbox(pod, &address.to_string(), &host_name.to_string_lossy(), &resolv_conf, network);
         let mut spec = spec.map_err(|error| refused(&error))?;
+        spec.namespace_uid = crate::node::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
         let mesh = self.cluster.identity.member.address.port();
         let taken = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan: network.vxlan_port };
         spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;

@@ -7,9 +7,9 @@ use hyper::body::Incoming;
 use quinn::SendStream;
 use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
-use runtime::{LogOptions, LogReceiver};
+use runtime::{LogError, LogOptions, LogReceiver};
 
-use super::{check, node_of, place};
+use super::{Place, check, node_of, place};
 use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, LogSelection, Response};
@@ -17,13 +17,28 @@ use crate::server::http::{self, Reply};
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
 
+/// Whether a log is that of an existing pod or of a deleted one.
+pub enum Source {
+    Live,
+    /// The request was authorized for this namespace and name, so the pod must have both.
+    Deleted {
+        namespace_uid: String,
+        name: String,
+    },
+}
+
 /// `GET .../pods/NAME/log`.
 pub async fn log(access: &PodAccess, resource: &Resource, request: &Request<Incoming>) -> Reply {
-    let cluster = &access.cluster;
     let query = Query::parse(request.uri().query());
     let (namespace, name) =
         (resource.namespace.as_deref().unwrap_or(""), resource.name.as_deref().unwrap_or(""));
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
+    stream(access, place, Source::Live, &query).await
+}
+
+/// Streams a log from the node that has it.
+pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, query: &Query) -> Reply {
+    let cluster = &access.cluster;
     let since = query.number("sinceSeconds")?.map(|seconds| {
         let back = crate::clock::wall().as_second() - i64::try_from(seconds).unwrap_or(i64::MAX / 2);
         jiff::Timestamp::from_second(back).map(|time| time.to_string()).unwrap_or_default()
@@ -38,8 +53,8 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: &Request<Inco
     };
     let (sender, body) = http::chunks(16);
     if place.node == cluster.name() {
-        let mut lines =
-            open_log(&access.runtime, &place.uid, &place.container, &mode).map_err(ApiError::BadRequest)?;
+        let mut lines = open_log(&access.runtime, source, &place.uid, &place.container, &mode)
+            .map_err(ApiError::BadRequest)?;
         spawn(async move {
             let sending = async {
                 while let Some(bytes) = next_lines(&mut lines, mode.timestamps).await {
@@ -53,7 +68,13 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: &Request<Inco
         });
     } else {
         let member = node_of(&cluster.roster, &place)?;
-        let wanted = wire::Request::Logs { uid: place.uid, container: place.container, options: mode };
+        let Place { uid, container, .. } = place;
+        let wanted = match source {
+            Source::Live => wire::Request::Logs { uid, container, options: mode },
+            Source::Deleted { namespace_uid, name } => {
+                wire::Request::DeletedLogs { namespace_uid, name, uid, container, options: mode }
+            }
+        };
         let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
         let (_send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         check(&mut receive).await?;
@@ -74,6 +95,7 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: &Request<Inco
 
 fn open_log(
     runtime: &Runtime,
+    source: Source,
     uid: &str,
     container: &str,
     mode: &LogSelection,
@@ -91,9 +113,16 @@ fn open_log(
         timestamps: mode.timestamps,
         limit_bytes: mode.limit_bytes,
     };
-    runtime
-        .logs(&uid, &container_id, options)
-        .map_err(|error| format!("cannot read the log of container \"{container}\": {error}"))
+    let opened = match source {
+        Source::Live => runtime.logs(&uid, &container_id, options),
+        Source::Deleted { namespace_uid, name } => {
+            let kept = runtime
+                .deleted_pods(|pod| pod.uid == uid && pod.namespace_uid == namespace_uid && pod.name == name);
+            kept.first()
+                .map_or(Err(LogError::NotKept), |pod| runtime.deleted_logs(pod, &container_id, options))
+        }
+    };
+    opened.map_err(|error| format!("cannot read the log of container \"{container}\": {error}"))
 }
 
 async fn next_lines(lines: &mut LogReceiver, timestamps: bool) -> Option<Vec<u8>> {
@@ -110,12 +139,13 @@ async fn next_lines(lines: &mut LogReceiver, timestamps: bool) -> Option<Vec<u8>
 /// Serves a log to another agent.
 pub async fn serve_log(
     runtime: &Runtime,
+    source: Source,
     uid: &str,
     container: &str,
     mode: LogSelection,
     mut send: SendStream,
 ) {
-    match open_log(runtime, uid, container, &mode) {
+    match open_log(runtime, source, uid, container, &mode) {
         Err(why) => {
             let _ = wire::write_frame(&mut send, &Response::Refused(why)).await;
         }

@@ -1,0 +1,159 @@
+//! `skein logs --deleted`: lists the deleted pods whose logs are kept, and prints those logs.
+
+use std::time::Duration;
+
+use api::duration::age;
+use api::skein_v1::{DeletedPod, DeletedPods};
+
+use super::{Logs, print_lines};
+use crate::client::{Client, ClientError, escape};
+use crate::commands::CommandError;
+use crate::commands::containers::names;
+use crate::output;
+
+/// The length of an ID in listings, as in `skein ps`.
+const SHORT_ID: usize = 12;
+/// How long the search for a hint may delay an error.
+const HINT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
+    let namespace = &logs.scope.namespace;
+    let selects_lines =
+        logs.tail.is_some() || logs.since.is_some() || logs.since_time.is_some() || logs.previous;
+    let formats_lines = logs.timestamps || logs.prefix || logs.all_containers || logs.container.is_some();
+    if logs.pod.is_none() && (selects_lines || formats_lines) {
+        return Err(CommandError::Usage(
+            "these flags need a pod: 'skein logs --deleted' alone lists them".into(),
+        ));
+    }
+    let found = match &logs.pod {
+        Some(word) => find(client, namespace, word).await,
+        None => client.fetch(&path(namespace, None)).await,
+    };
+    let found: DeletedPods = found.map_err(explain_old_agent)?;
+    if !found.unreachable_nodes.is_empty() {
+        let nodes = found.unreachable_nodes.join(", ");
+        output::warn(&format!("these nodes did not respond, and may have more logs: {nodes}"));
+    }
+    match (&logs.pod, found.pods.as_slice()) {
+        (None, []) => eprintln!("No logs of deleted pods are kept in namespace {namespace}."),
+        (None, pods) => output::print(&table(pods)),
+        (Some(word), []) => {
+            return Err(CommandError::NotFound(format!(
+                "no logs of a deleted pod \"{word}\" are kept in namespace {namespace}: 'skein logs --deleted{}' lists what is kept",
+                namespace_flag(namespace)
+            )));
+        }
+        (Some(word), pods @ [newest, earlier @ ..]) => {
+            if earlier.iter().any(|pod| pod.name != newest.name) {
+                return Err(CommandError::Usage(format!(
+                    "ambiguous ID prefix {word}: it matches several pods"
+                )));
+            }
+            if !earlier.is_empty() {
+                let table = table(pods);
+                eprintln!("Showing the most recent of these pods. Select another by its ID:\n{table}");
+            }
+            show(logs, client, newest).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds to the error for a missing pod where its logs are.
+pub async fn with_hint(client: &Client, namespace: &str, word: &str, message: String) -> String {
+    let Ok(Ok(found)) = tokio::time::timeout(HINT_TIMEOUT, find(client, namespace, word)).await else {
+        return message;
+    };
+    let command = format!("skein logs --deleted{} {word}", namespace_flag(namespace));
+    match (found.pods.first(), found.unreachable_nodes.join(", ")) {
+        (Some(pod), _) => {
+            format!("{message}\n  it was deleted, and {} still has its logs: run '{command}'", pod.node)
+        }
+        (None, nodes) if nodes.is_empty() => message,
+        (None, nodes) => format!(
+            "{message}\n  if it ran on an unreachable node ({nodes}), run '{command}' when that is back"
+        ),
+    }
+}
+
+/// The pods with this name, or else with this ID prefix.
+async fn find(client: &Client, namespace: &str, word: &str) -> Result<DeletedPods, ClientError> {
+    let word = ["pod/", "pods/", "po/"].iter().find_map(|kind| word.strip_prefix(kind)).unwrap_or(word);
+    let Ok(name) = names::of_object(word) else { return Ok(DeletedPods::default()) };
+    let named: DeletedPods = client.fetch(&path(namespace, Some(&name))).await?;
+    let prefix = word.replace('-', "");
+    if !named.pods.is_empty() || prefix.len() < 2 || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(named);
+    }
+    let mut all: DeletedPods = client.fetch(&path(namespace, None)).await?;
+    all.pods.retain(|pod| id(pod).starts_with(&prefix));
+    Ok(all)
+}
+
+/// Without `--container`, prints the logs of all containers.
+async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), CommandError> {
+    let containers = match &logs.container {
+        Some(name) if pod.containers.contains(name) => std::slice::from_ref(name),
+        Some(name) => {
+            let (pod, known) = (&pod.name, pod.containers.join(", "));
+            return Err(CommandError::NotFound(format!(
+                "pod {pod} ran no container {name}: use one of {known}"
+            )));
+        }
+        None => pod.containers.as_slice(),
+    };
+    let place = path(&logs.scope.namespace, Some(&pod.name));
+    let has_prefix = logs.prefix || containers.len() > 1;
+    let mut failures = Vec::new();
+    for container in containers {
+        let log = logs.path(&place, container, logs.tail);
+        let log = format!("{log}&node={}&uid={}", escape(&pod.node), escape(&pod.uid));
+        let prefix = if has_prefix { format!("[pod/{}/{container}] ", pod.name) } else { String::new() };
+        match client.stream(&log, "*/*").await {
+            Ok(body) => print_lines(body, prefix).await,
+            Err(error) => failures.push(error),
+        }
+    }
+    // With --previous, it is enough that one container has been restarted.
+    let is_enough = logs.previous && failures.len() < containers.len();
+    failures.pop().filter(|_| !is_enough).map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn table(pods: &[DeletedPod]) -> String {
+    let now = agent::clock::wall();
+    let row = |pod: &DeletedPod| {
+        vec![
+            pod.name.clone(),
+            id(pod).chars().take(SHORT_ID).collect(),
+            pod.node.clone(),
+            format!("{} ago", age(Some(&pod.removed), now)),
+            format!("{} KiB", pod.bytes.div_ceil(1024)),
+            pod.containers.join(","),
+        ]
+    };
+    let headers = ["NAME", "ID", "NODE", "REMOVED", "SIZE", "CONTAINERS"].map(String::from);
+    output::layout(&headers, &pods.iter().map(row).collect::<Vec<_>>())
+}
+
+fn explain_old_agent(error: ClientError) -> CommandError {
+    match error {
+        ClientError::Api { code: 404, object: None, .. } => CommandError::Environment(
+            "the agent is older than this command, and keeps no logs of deleted pods: run 'skein upgrade FILE'".into(),
+        ),
+        error => error.into(),
+    }
+}
+
+fn id(pod: &DeletedPod) -> String {
+    pod.uid.replace('-', "")
+}
+
+fn path(namespace: &str, name: Option<&str>) -> String {
+    let name = name.map(|name| format!("/{}", escape(name))).unwrap_or_default();
+    format!("/skein/v1/deleted-pods/{}{name}", escape(namespace))
+}
+
+fn namespace_flag(namespace: &str) -> String {
+    if namespace == "default" { String::new() } else { format!(" -n {namespace}") }
+}

@@ -347,17 +347,19 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Rmi(rmi) => rmi.run(&client).await?,
         Command::Completion(completion) => completion.run()?,
         Command::Man(man) => man.run()?,
-        Command::Version => {
-            let (oldest, newest) = ::agent::cluster_versions();
-            println!(
-                "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest}) commit {}",
-                env!("CARGO_PKG_VERSION"),
-                api::KUBERNETES_VERSION,
-                COMMIT.unwrap_or("unknown")
-            )
-        }
+        Command::Version => println!("{}", version()),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn version() -> String {
+    let (oldest, newest) = ::agent::cluster_versions();
+    format!(
+        "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest}) commit {}",
+        env!("CARGO_PKG_VERSION"),
+        api::KUBERNETES_VERSION,
+        COMMIT.unwrap_or("unknown")
+    )
 }
 
 /// How a format is chosen.

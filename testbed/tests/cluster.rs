@@ -27,6 +27,8 @@ mod controllers;
 mod create;
 #[path = "cluster/default_isolation.rs"]
 mod default_isolation;
+#[path = "cluster/diagnostics.rs"]
+mod diagnostics;
 #[path = "cluster/disk.rs"]
 mod disk;
 #[path = "cluster/distribution.rs"]

@@ -2,6 +2,11 @@
 //!
 //! The agents run the checks, because they know their own flags. If no agent is running, this process runs them.
 
+mod bundle;
+mod redact;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use agent::doctor::{self, Finding};
@@ -15,6 +20,9 @@ use crate::output;
 pub struct Doctor {
     /// Before joining: also test connectivity to this node, given as for 'skein join'.
     address: Option<String>,
+    /// Write the results and other diagnostics, without secrets, to a new .tar.gz file.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
 }
 
 impl Doctor {
@@ -29,6 +37,22 @@ impl Doctor {
             ));
         }
         let member = self.address.as_deref().map(super::cluster::member_at).transpose()?;
+        if let Some(path) = &self.bundle {
+            let checks =
+                async { Ok(report(&Self::check(client, member).await.map_err(|error| error.to_string())?)) };
+            bundle::write(client, path, checks).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let machines = Self::check(client, member).await?;
+        output::print(&report(&machines));
+        let has_faults = machines.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
+        Ok(u8::from(has_faults).into())
+    }
+
+    async fn check(
+        client: &Client,
+        member: Option<SocketAddr>,
+    ) -> Result<Vec<(String, Vec<Finding>)>, CommandError> {
         let config = agent::Config::default();
         let mut machines = match of_members(client, false).await {
             Ok(machines) => machines,
@@ -53,25 +77,24 @@ impl Doctor {
             };
             machines.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
         }
-        for (name, findings) in &machines {
-            println!("{name}");
-            for Finding { topic, is_fault, is_note, text } in findings {
-                let text = with_line_apart(text);
-                println!(
-                    "  {:<5} {topic:<9} {text}",
-                    if *is_fault {
-                        "FAULT"
-                    } else if *is_note {
-                        "note"
-                    } else {
-                        "ok"
-                    }
-                );
-            }
-        }
-        let has_faults = machines.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
-        Ok(u8::from(has_faults).into())
+        Ok(machines)
     }
+}
+
+fn report(machines: &[(String, Vec<Finding>)]) -> String {
+    let mut report = String::new();
+    for (name, findings) in machines {
+        report += &format!("{name}\n");
+        for Finding { topic, is_fault, is_note, text } in findings {
+            let verdict = match (is_fault, is_note) {
+                (true, _) => "FAULT",
+                (false, true) => "note",
+                (false, false) => "ok",
+            };
+            report += &format!("  {verdict:<5} {topic:<9} {}\n", with_line_apart(text));
+        }
+    }
+    report
 }
 
 /// Warns about problems between a newly joined node and the others.

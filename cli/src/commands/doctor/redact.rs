@@ -1,0 +1,197 @@
+//! The allow-lists that decide what of an object or a log enters a diagnostic bundle.
+//!
+//! Anything that can quote a container's command, environment or output is left out, including most messages.
+
+use serde_json::{Map, Value};
+
+const METADATA: &str = "metadata.{namespace,name,uid,generation,creationTimestamp,deletionTimestamp,finalizers} \
+    metadata.ownerReferences.{kind,name} status.conditions.{type,status,reason,lastTransitionTime}";
+
+/// The fields of each kind, besides [`METADATA`]. A path passes through lists, and includes everything below its end.
+pub const KINDS: [(&str, &str); 19] = [
+    (
+        "nodes",
+        "metadata.labels spec.{podCIDR,taints,unschedulable} status.{addresses,allocatable,capacity,nodeInfo} \
+         status.conditions.message",
+    ),
+    ("namespaces", "status.phase"),
+    (
+        "pods",
+        "spec.{nodeName,hostNetwork,priority,priorityClassName,restartPolicy} \
+         spec.{containers,initContainers}.{name,image,resources,ports} spec.volumes.persistentVolumeClaim \
+         status.{phase,reason,podIP,qosClass,startTime,nominatedNodeName} \
+         status.{containerStatuses,initContainerStatuses}.{name,imageID,ready,restartCount} \
+         status.{containerStatuses,initContainerStatuses}.{state,lastState}.{waiting,running,terminated}.{reason,exitCode,startedAt,finishedAt}",
+    ),
+    ("events", "type reason count firstTimestamp lastTimestamp involvedObject.{kind,namespace,name}"),
+    (
+        "deployments",
+        "spec.{replicas,paused,strategy} status.{observedGeneration,replicas,readyReplicas,updatedReplicas}",
+    ),
+    ("replicasets", "spec.replicas status.{observedGeneration,replicas,readyReplicas}"),
+    (
+        "statefulsets",
+        "spec.{replicas,updateStrategy} status.{observedGeneration,replicas,readyReplicas,updatedReplicas}",
+    ),
+    ("daemonsets", "status.{observedGeneration,desiredNumberScheduled,numberReady,updatedNumberScheduled}"),
+    (
+        "jobs",
+        "spec.{completions,parallelism,backoffLimit,suspend} status.{active,succeeded,failed,startTime}",
+    ),
+    ("cronjobs", "spec.{schedule,timeZone,suspend} status.{lastScheduleTime,lastSuccessfulTime}"),
+    (
+        "horizontalpodautoscalers",
+        "spec.{scaleTargetRef,minReplicas,maxReplicas} status.{currentReplicas,desiredReplicas}",
+    ),
+    ("poddisruptionbudgets", "spec.{minAvailable,maxUnavailable} status.{currentHealthy,disruptionsAllowed}"),
+    ("services", "spec.{type,clusterIP,ports,externalTrafficPolicy} status.loadBalancer"),
+    ("endpointslices", "ports endpoints.{addresses,conditions,nodeName}"),
+    ("ingresses", "spec.ingressClassName spec.rules.host spec.rules.http.paths.backend status.loadBalancer"),
+    ("networkpolicies", "spec.policyTypes"),
+    ("networks", ""),
+    ("persistentvolumeclaims", "spec.{accessModes,resources,storageClassName,volumeName} status.phase"),
+    (
+        "persistentvolumes",
+        "spec.{capacity,nodeAffinity,storageClassName} spec.claimRef.{namespace,name} status.phase",
+    ),
+];
+
+/// The reasons of events whose messages hold only names, numbers and skein's own text.
+const PLAIN_EVENTS: &str = "AddressHeld AddressPending AgentAway BackOff Completed Evicted FailedBinding FailedScheduling \
+    ImageLost ImagePlatformMismatch ImageUnavailable ImageUnderReplicated Killing NoBackend NodeDead NodeHasDiskPressure \
+    NodeNotReady NodePorts PortTaken Preempted ProvisioningFailed ProvisioningSucceeded Pulled Pulling RulesNotApplied \
+    ScalingReplicaSet Scheduled Started StateDiffers StoreReplaced SuccessfulCreate SuccessfulDelete TaintManagerEviction Thawed";
+
+/// The modules whose errors can quote a pod's or a build's command, environment or output.
+const QUOTING_MODULES: [&str; 3] = ["agent::node::worker", "agent::node::build", "runtime"];
+/// The fields that are kept in their log lines.
+const PLAIN_FIELDS: [&str; 3] = ["pod=", "uid=", "container="];
+/// The crates whose log lines are kept.
+const CRATES: [&str; 7] = ["agent", "control", "images", "ingress", "netfabric", "raft_store", "runtime"];
+
+const REDACTED: &str = "[redacted]";
+
+/// The listed fields of an object.
+pub fn summary(object: &Value, fields: &str) -> Value {
+    let is_plain = PLAIN_EVENTS.split(' ').any(|reason| object["reason"] == reason);
+    let paths = [METADATA, fields, if is_plain { "message" } else { "" }];
+    let paths = paths.iter().flat_map(|paths| paths.split_whitespace());
+    let paths: Vec<Vec<&str>> = paths.map(|path| path.split('.').collect()).collect();
+    select(object, &paths.iter().map(Vec::as_slice).collect::<Vec<_>>())
+}
+
+fn select(value: &Value, paths: &[&[&str]]) -> Value {
+    match value {
+        _ if paths.iter().any(|path| path.is_empty()) => value.clone(),
+        Value::Array(items) => items.iter().map(|item| select(item, paths)).collect(),
+        Value::Object(fields) => {
+            let field = |(name, value): (&String, &Value)| {
+                let is_named = |step: &str| step.trim_matches(['{', '}']).split(',').any(|one| one == name);
+                let below = paths.iter().filter_map(|path| path.split_first());
+                let below: Vec<_> = below.filter(|(step, _)| is_named(step)).map(|(_, rest)| rest).collect();
+                (!below.is_empty()).then(|| (name.clone(), select(value, &below)))
+            };
+            Value::Object(fields.iter().filter_map(field).collect::<Map<_, _>>())
+        }
+        _ => Value::Null,
+    }
+}
+
+/// skein's own lines from the level `info` up, the locations of panics, and the errors that ended the agent.
+pub fn log(text: &str) -> String {
+    text.lines().filter_map(log_line).map(|line| line + "\n").collect()
+}
+
+fn log_line(line: &str) -> Option<String> {
+    if (line.starts_with("thread '") && line.contains(" panicked at ")) || line.starts_with("error: ") {
+        return Some(line.into());
+    }
+    let mut words = line.split_whitespace();
+    let (time, level, module) = (words.next()?, words.next()?, words.next()?);
+    time.parse::<jiff::Timestamp>().ok()?;
+    if !["INFO", "WARN", "ERROR"].contains(&level) || !CRATES.contains(&module.split(':').next()?) {
+        return None;
+    }
+    if !QUOTING_MODULES.iter().any(|quoting| module.starts_with(quoting)) {
+        return Some(line.into());
+    }
+    let words: Vec<&str> = words.collect();
+    let text = words.iter().take_while(|word| !word.contains('=')).count();
+    let is_plain = |word: &&&str| PLAIN_FIELDS.iter().any(|field| word.starts_with(field));
+    let kept = text + words[text..].iter().take_while(is_plain).count();
+    let rest = if kept < words.len() { REDACTED } else { "" };
+    Some(format!("{time} {level:>5} {module} {} {rest}", words[..kept].join(" ")).trim_end().into())
+}
+
+/// Removes what looks like a credential: tokens, and the password and query of a URL. This is a second line of defense.
+pub fn credentials(text: &str) -> String {
+    let is_separator = |c: char| c.is_whitespace() || c == '"' || c == '\\';
+    let mut clean = String::with_capacity(text.len());
+    for piece in text.split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(is_separator);
+        // Join tokens and JSON Web Tokens.
+        let token = ["skein1.", "eyJ"].iter().filter_map(|start| word.find(start)).min();
+        match (token.filter(|at| word.len() - at > 64), word.split_once("://")) {
+            (_, Some((scheme, rest))) => {
+                let rest = rest
+                    .rsplit_once('@')
+                    .filter(|_| !rest.contains("@sha256:"))
+                    .map_or(rest, |(_, host)| host);
+                clean.extend([scheme, "://", rest.split('?').next().unwrap_or_default()]);
+            }
+            (Some(at), None) => clean.extend([&word[..at], REDACTED]),
+            (None, None) => clean.push_str(word),
+        }
+        clean.push_str(&piece[word.len()..]);
+    }
+    clean
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_summary_has_only_the_listed_fields() {
+        let pod = json!({
+            "metadata": {"name": "a", "annotations": {"k": "secret"}, "labels": {"k": "secret"}},
+            "spec": {"containers": [{"name": "c", "args": ["secret"], "env": [{"value": "secret"}]}], "volumes": "secret"},
+            "status": {"containerStatuses": [{"state": {"terminated": {"exitCode": 1, "message": "secret"}}}]},
+        });
+        let expected = json!({
+            "metadata": {"name": "a"}, "spec": {"containers": [{"name": "c"}], "volumes": null},
+            "status": {"containerStatuses": [{"state": {"terminated": {"exitCode": 1}}}]},
+        });
+        assert_eq!(summary(&pod, KINDS[2].1), expected);
+        let message = |reason| summary(&json!({"reason": reason, "message": "text"}), "")["message"].clone();
+        assert_eq!(["FailedScheduling", "Unhealthy"].map(message), [json!("text"), Value::Null]);
+    }
+
+    #[test]
+    fn a_log_loses_foreign_lines_and_errors_that_can_quote_a_pod() {
+        let at = "2026-01-01T00:00:00.000001Z";
+        let kept = format!("{at}  WARN agent::store: slow error=disk\n");
+        let text = format!(
+            "{kept}{at} DEBUG agent::store: secret\n{at}  INFO hyper::proto: secret\nsecret on a second line\n\
+             {at}  WARN agent::node::worker::pod_task: failed pod=a/b error=no secret pod=secret\n"
+        );
+        assert_eq!(
+            log(&text),
+            format!("{kept}{at}  WARN agent::node::worker::pod_task: failed pod=a/b [redacted]\n")
+        );
+    }
+
+    #[test]
+    fn tokens_and_the_passwords_and_queries_of_urls_are_removed() {
+        let text = format!(
+            "\"http://u:p@ss@proxy:3128/a?sig=x\" t=skein1.{0} eyJ{0}\nskein1.example.org é",
+            "0".repeat(64)
+        );
+        assert_eq!(
+            credentials(&text),
+            "\"http://proxy:3128/a\" t=[redacted] [redacted]\nskein1.example.org é"
+        );
+    }
+}

@@ -9,6 +9,7 @@ import { CLAIMS, INGRESSES, NAMESPACES, NODES, PODS, SERVICES, WORKLOADS } from 
 import { signedOut } from "./api/session";
 import { capitalize } from "./model/format";
 import { EventsPage } from "./pages/Events";
+import { HistoryPage } from "./pages/History";
 import { ImagesPage } from "./pages/Images";
 import { IngressesPage, IngressPage } from "./pages/Ingresses";
 import { NetworksPage } from "./pages/Networks";
@@ -69,6 +70,7 @@ const SECTIONS: Section[] = [
   { path: "images", title: "Images", icon: "archive", List: ImagesPage },
   { path: "volumes", title: "Volumes", icon: "disk", List: VolumesPage, Detail: ClaimPage, resources: [CLAIMS] },
   { path: "events", title: "Events", icon: "pulse", List: EventsPage },
+  { path: "history", title: "History", icon: "clock", List: HistoryPage },
 ];
 
 export function App() {

@@ -29,6 +29,7 @@ const PAGES = {
   volumes: "shop/data-db-0",
   "persistentvolumeclaims/shop/data-db-0": "1 total",
   events: "total",
+  history: "LeaderElected",
 };
 
 for (const colorScheme of ["light", "dark"] as const) {

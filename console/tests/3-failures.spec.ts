@@ -1,7 +1,7 @@
 // The console while the node that it talks to fails.
 
 import { kubeconfig, leader, skein, socketOf, testbed } from "./cluster";
-import { connection, expect, region, screenshot, test } from "./fixtures";
+import { connection, expect, region, row, screenshot, test, visit } from "./fixtures";
 
 test.afterEach(() => testbed("heal", "--all"));
 
@@ -22,7 +22,13 @@ test("the map shows pods moving when the leader, which serves the console, loses
   await expect(page.getByRole("article").filter({ hasText: "Leader" })).toContainText(leader());
   await screenshot(page, "node-down");
 
+  await visit(page, "history");
+  await expect(row(page, "NodeDied")).toContainText(victim);
+
   testbed("start", victim);
+  await expect(row(page, "NodeReturned")).toContainText(victim);
+  await screenshot(page, "history");
+  await visit(page, "");
   await expect(card.getByText("Ready", { exact: true })).toBeVisible();
 });
 

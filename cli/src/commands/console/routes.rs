@@ -26,7 +26,7 @@ const COLLECTIONS: &[(&str, &str)] = &[
 /// Methods and paths. `*` is a name, and `|` separates alternatives. `WEBSOCKET` stands for an upgraded GET.
 const ROUTES: &[(&str, &str, Transport)] = &[
     ("GET", "/version", Transport::Request),
-    ("GET", "/skein/v1/cluster", Transport::Request),
+    ("GET", "/skein/v1/cluster|history|failover", Transport::Request),
     ("GET", "/skein/v1/nodes/*/usage", Transport::Request),
     ("GET", "/skein/v1/containers/*/*/usage", Transport::Request),
     ("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", Transport::Request),

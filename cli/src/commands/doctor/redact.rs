@@ -99,16 +99,27 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
 
 /// skein's own lines from the level `info` up, the locations of panics, and the errors that ended the agent.
 pub fn log(text: &str) -> String {
-    text.lines().filter_map(log_line).map(|line| line + "\n").collect()
+    let (mut kept, mut may_continue_quote) = (String::new(), false);
+    for line in text.lines() {
+        let is_fatal =
+            (line.starts_with("thread '") && line.contains(" panicked at ")) || line.starts_with("error: ");
+        let time = line.split(' ').next().filter(|word| word.parse::<jiff::Timestamp>().is_ok());
+        let clean = match time {
+            Some(_) => log_line(line),
+            None => (is_fatal && !may_continue_quote).then(|| line.into()),
+        };
+        // A quote may have several lines, and those may look like anything.
+        if time.is_some() {
+            may_continue_quote = clean.as_deref() != Some(line);
+        }
+        kept.extend(clean.map(|line| line + "\n"));
+    }
+    kept
 }
 
 fn log_line(line: &str) -> Option<String> {
-    if (line.starts_with("thread '") && line.contains(" panicked at ")) || line.starts_with("error: ") {
-        return Some(line.into());
-    }
     let mut words = line.split_whitespace();
     let (time, level, module) = (words.next()?, words.next()?, words.next()?);
-    time.parse::<jiff::Timestamp>().ok()?;
     if !["INFO", "WARN", "ERROR"].contains(&level) || !CRATES.contains(&module.split(':').next()?) {
         return None;
     }
@@ -172,10 +183,10 @@ mod tests {
     #[test]
     fn a_log_loses_foreign_lines_and_errors_that_can_quote_a_pod() {
         let at = "2026-01-01T00:00:00.000001Z";
-        let kept = format!("{at}  WARN agent::store: slow error=disk\n");
+        let kept = format!("{at}  WARN agent::store: slow error=disk\nerror: the store failed\n");
         let text = format!(
             "{kept}{at} DEBUG agent::store: secret\n{at}  INFO hyper::proto: secret\nsecret on a second line\n\
-             {at}  WARN agent::node::worker::pod_task: failed pod=a/b error=no secret pod=secret\n"
+             {at}  WARN agent::node::worker::pod_task: failed pod=a/b error=no secret pod=secret\nerror: secret\n"
         );
         assert_eq!(
             log(&text),

@@ -25,6 +25,7 @@ mod draft;
 mod endpoints;
 mod event_expiry;
 pub mod fencing;
+pub mod forecast;
 mod garbage;
 pub mod health;
 mod ingresses;
@@ -98,6 +99,16 @@ pub struct Control {
 impl Control {
     /// Loads the whole state and queues every object. `authority` is the certificate of the cluster's CA.
     pub fn new(view: &View, seed: u64, ca_certificate: &str, network: ClusterNetwork) -> Control {
+        Control::load(view, seed, ca_certificate, network, |_| true)
+    }
+
+    fn load(
+        view: &View,
+        seed: u64,
+        ca_certificate: &str,
+        network: ClusterNetwork,
+        is_wanted: impl Fn(&&Entry) -> bool,
+    ) -> Control {
         let mut control = Control {
             cache: Cache::default(),
             work_queue: WorkQueue::default(),
@@ -112,7 +123,7 @@ impl Control {
             version: view.version(),
             outages: Outages::default(),
         };
-        for entry in view.prefix(keys::OBJECTS.as_bytes(), None) {
+        for entry in view.prefix(keys::OBJECTS.as_bytes(), None).filter(is_wanted) {
             control.update_cache(entry.key(), Some(entry));
         }
         control.work_queue.queue.extend([Work::ExpireEvents, Work::Classes]);

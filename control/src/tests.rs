@@ -12,6 +12,7 @@ mod endpoints;
 mod faults;
 mod fencing_simulation;
 mod fixture;
+mod forecast;
 mod garbage;
 mod indexed_jobs;
 mod job_counts;

@@ -1,0 +1,186 @@
+//! Predicts what would happen to the workloads if a node died now.
+//!
+//! The real controllers and the scheduler run on a private copy of the state ([`simulation`]). This module only
+//! compares the pods before and after, so it knows no rule of scheduling or failover.
+
+mod simulation;
+
+use std::collections::BTreeMap;
+
+use api::network::ClusterNetwork;
+use api::skein_v1::{NodeForecast, PodForecast, WorkloadForecast, risk};
+use api::typed::{DaemonSet, EndpointSlice, Node, Pod, ReplicaSet, Service};
+use api::{Object, containers, keys};
+use raft_store::View;
+
+use crate::cache::{Cache, Cached};
+use crate::fencing::Record;
+use crate::key::{ObjectKey, Uid};
+use crate::{Control, Now, conditions, nodes};
+use simulation::Outcome;
+
+const NO_QUORUM: &str = "No pod is replaced without a quorum";
+const FROZEN: &str = "The pod is fenced, so it is frozen without a quorum";
+
+/// What a pod is a replica of. A pod without a controller is a workload of its own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Workload {
+    namespace: String,
+    kind: String,
+    name: String,
+}
+
+/// Predicts the failure of any number of nodes, each by itself, from one state.
+pub struct Forecaster {
+    control: Control,
+    view: View,
+    now: Now,
+    /// The number of ready replicas.
+    ready: BTreeMap<Workload, usize>,
+    terminating: Vec<ObjectKey>,
+}
+
+impl Forecaster {
+    pub fn new(view: View, now: Now, network: ClusterNetwork, eviction_paused: bool) -> Forecaster {
+        // Every change of a pod is matched against all Services of its namespace, which would take most of the time.
+        let services = keys::prefix(Service::KIND, None);
+        let mut control =
+            Control::load(&view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
+        for entry in view.prefix(services.as_bytes(), None) {
+            // Without their owner, its dependents would be garbage.
+            let owns = |service: Object| {
+                control.cache.dependents(service.uid()).any(|(_, one)| one.kind != EndpointSlice::KIND)
+            };
+            if Object::from_slice(entry.value()).is_ok_and(owns) {
+                control.update_cache(entry.key(), Some(entry));
+            }
+        }
+        control.eviction_paused = eviction_paused;
+        let (cache, mut ready, mut terminating) = (&control.cache, BTreeMap::new(), Vec::new());
+        for (key, pod) in cache.of_kind(Pod::KIND) {
+            if is_serving(cache, pod) {
+                *ready.entry(workload(cache, &pod.object)).or_default() += 1;
+            }
+            terminating.extend(pod.object.is_deleting().then(|| key.clone()));
+        }
+        Forecaster { control, view, now, ready, terminating }
+    }
+
+    /// Completes a forecast that has its node, quorum, volumes and images.
+    pub fn predict(&mut self, given: NodeForecast) -> NodeForecast {
+        if nodes::is_lost(&self.control.cache, &given.node) {
+            return NodeForecast {
+                node: given.node,
+                is_down: true,
+                quorum: given.quorum,
+                ..Default::default()
+            };
+        }
+        let outcome = match given.quorum.holds {
+            true => simulation::run(&mut self.control, &self.view, self.now, &given.node, &self.terminating),
+            false => self.without_quorum(&given.node),
+        };
+        let cache = &self.control.cache;
+        let describe = |(pod, reason): &(Object, String)| {
+            let Workload { namespace, kind, name } = workload(cache, pod);
+            // A generated name would be another one in a real failure.
+            let is_known = cache.get(&ObjectKey::new(Pod::KIND, &namespace, pod.name())).is_some();
+            let pod = if is_known { pod.name().into() } else { String::new() };
+            PodForecast { namespace, name: pod, workload: format!("{kind}/{name}"), reason: reason.clone() }
+        };
+        let mut forecast = NodeForecast {
+            pods: cache.pods_on(&given.node).filter(|(_, _, pod)| !pod.is_terminated()).count(),
+            workloads: self.workloads(&given, &outcome),
+            unschedulable: outcome.unschedulable.iter().map(describe).collect(),
+            displaced: outcome.displaced.iter().map(describe).collect(),
+            ..given
+        };
+        forecast.risks = risks(&forecast);
+        forecast
+    }
+
+    /// No controller runs, and no node can renew its leases.
+    fn without_quorum(&self, dead: &str) -> Outcome {
+        let (cache, mut outcome) = (&self.control.cache, Outcome::default());
+        for (_, node) in cache.of_kind(Node::KIND) {
+            let (name, record) = (node.object.name(), Record::of(&node.object));
+            let pods = cache.pods_on(name).filter(|(_, pod, _)| name != dead && is_serving(cache, pod));
+            let fenced = pods.filter(|(_, pod, _)| record.lease(&pod.object).is_some());
+            outcome.displaced.extend(fenced.map(|(_, pod, _)| (pod.object.clone(), FROZEN.into())));
+        }
+        outcome
+    }
+
+    fn workloads(&self, given: &NodeForecast, outcome: &Outcome) -> Vec<WorkloadForecast> {
+        let cache = &self.control.cache;
+        let displaced = outcome.displaced.iter().filter(|(pod, _)| conditions::is_true(pod, "Ready"));
+        let own = cache.pods_on(&given.node).filter(|(_, pod, _)| is_serving(cache, pod));
+        let mut affected: BTreeMap<Workload, WorkloadForecast> = BTreeMap::new();
+        for pod in own.map(|(_, pod, _)| &pod.object).chain(displaced.map(|(pod, _)| pod)) {
+            let forecast = affected.entry(workload(cache, pod)).or_insert_with_key(|workload| {
+                let ready = self.ready.get(workload).copied().unwrap_or(0);
+                let Workload { namespace, kind, name } = workload.clone();
+                WorkloadForecast { kind, namespace, name, ready, surviving: ready, ..Default::default() }
+            });
+            forecast.surviving = forecast.surviving.saturating_sub(1);
+            forecast.recovered = forecast.surviving;
+        }
+        for (pod, seconds) in &outcome.started {
+            if let Some(forecast) = affected.get_mut(&workload(cache, pod)) {
+                forecast.recovered = forecast.ready.min(forecast.recovered + 1);
+                let first = forecast.replaced_after_seconds.map_or(*seconds, |first| first.min(*seconds));
+                forecast.replaced_after_seconds = Some(first);
+            }
+        }
+        // The most specific reason is written last.
+        for (pod, reason) in outcome.displaced.iter().chain(&outcome.waiting).chain(&outcome.unschedulable) {
+            if let Some(forecast) = affected.get_mut(&workload(cache, pod))
+                && forecast.recovered < forecast.ready
+            {
+                forecast.reason.clone_from(reason);
+            }
+        }
+        // A DaemonSet is meant to lose the pod of a dead node.
+        let is_notable = |forecast: &WorkloadForecast| {
+            forecast.surviving == 0
+                || (forecast.recovered < forecast.ready && forecast.kind != DaemonSet::KIND.kind)
+        };
+        let mut notable: Vec<_> = affected.into_values().filter(is_notable).collect();
+        for forecast in
+            notable.iter_mut().filter(|forecast| !given.quorum.holds && forecast.reason.is_empty())
+        {
+            forecast.reason = NO_QUORUM.into();
+        }
+        notable
+    }
+}
+
+fn risks(forecast: &NodeForecast) -> Vec<String> {
+    let stopped = || forecast.workloads.iter().filter(|workload| workload.surviving == 0);
+    let lacks_room = !forecast.unschedulable.is_empty() || !forecast.displaced.is_empty();
+    let risks = [
+        (risk::QUORUM, !forecast.quorum.holds),
+        (risk::OUTAGE, stopped().any(|workload| workload.recovered == 0)),
+        (risk::CAPACITY, lacks_room && forecast.quorum.holds),
+        (risk::DATA, !forecast.volumes.is_empty() || !forecast.images.is_empty()),
+        (risk::INTERRUPTION, stopped().any(|workload| workload.recovered > 0)),
+    ];
+    risks.into_iter().filter(|(_, applies)| *applies).map(|(risk, _)| risk.into()).collect()
+}
+
+fn is_serving(cache: &Cache, pod: &Cached) -> bool {
+    pod.pod.as_ref().is_some_and(|pod| pod.is_active() && pod.is_ready() && !nodes::is_lost(cache, &pod.node))
+}
+
+fn workload(cache: &Cache, pod: &Object) -> Workload {
+    let owner = pod.controller_uid().and_then(|uid| cache.by_uid(&Uid::new(uid)));
+    let set = owner.map(|(_, owner)| owner).filter(|owner| owner.kind == ReplicaSet::KIND);
+    let mut objects = set.map(|set| &set.object).into_iter().chain([pod]);
+    let top = objects.find_map(|object| object.meta().owner_references().find(|owner| owner.is_controller()));
+    let (kind, name) = match top {
+        Some(owner) => (owner.kind(), owner.name()),
+        None if containers::is(pod, containers::CONTAINER) => ("Container", pod.name()),
+        None => (Pod::KIND.kind, pod.name()),
+    };
+    Workload { namespace: pod.namespace().into(), kind: kind.into(), name: name.into() }
+}

@@ -1,0 +1,240 @@
+//! Marks a node as dead in a [`Control`]'s cache, runs the controllers until nothing changes, and undoes it all.
+//!
+//! Time jumps from timer to timer. The other nodes are ideal: a pod is ready as soon as it is scheduled, and a
+//! terminating one takes its whole grace period. The cost depends on what changes, not on the size of the state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::Object;
+use api::duration::rfc3339;
+use api::typed::ConditionStatus::True;
+use api::typed::{Pod, PodPhase};
+use jiff::{SignedDuration, Timestamp};
+use raft_store::View;
+
+use crate::cache::Cached;
+use crate::conditions::{self, Condition};
+use crate::health::{self, Health};
+use crate::key::ObjectKey;
+use crate::queue::Work;
+use crate::step::Step;
+use crate::{Control, Now, monotonic, nodes};
+
+/// What happens later than this after the failure counts as never.
+const HORIZON_MS: u64 = 3_600_000;
+/// Ends a simulation whose controllers do not converge.
+const MAX_RECONCILIATIONS: usize = 100_000;
+
+/// The pods that a failure affects, besides those on the node.
+#[derive(Default)]
+pub struct Outcome {
+    /// New pods, with the seconds from the failure to their start.
+    pub started: Vec<(Object, u64)>,
+    /// New pods without a node, with the reason.
+    pub unschedulable: Vec<(Object, String)>,
+    /// Pods of other nodes that were stopped, as they were before, with the reason.
+    pub displaced: Vec<(Object, String)>,
+    /// Pods of the dead node that were not replaced at once, with the reason.
+    pub waiting: Vec<(Object, String)>,
+}
+
+struct Simulation<'a> {
+    control: &'a mut Control,
+    view: &'a View,
+    began: Now,
+    now: Now,
+    /// Every written object as it was before.
+    originals: BTreeMap<ObjectKey, Option<Cached>>,
+    /// The pods that their nodes may have to start or stop.
+    pods: BTreeSet<ObjectKey>,
+    /// By UID: when a pod was started, the last event about an object, and why a pod stayed on the dead node.
+    started: BTreeMap<String, u64>,
+    events: BTreeMap<String, String>,
+    waiting: BTreeMap<String, String>,
+    reconciliations: usize,
+}
+
+/// Leaves the cache as it was. `terminating` are the pods that are being deleted already.
+pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating: &[ObjectKey]) -> Outcome {
+    control.work_queue = Default::default();
+    control.outages = Default::default();
+    control.timers.clear();
+    let mut simulation = Simulation {
+        control,
+        view,
+        began: now,
+        now,
+        originals: BTreeMap::new(),
+        pods: terminating.iter().cloned().collect(),
+        started: BTreeMap::new(),
+        events: BTreeMap::new(),
+        waiting: BTreeMap::new(),
+        reconciliations: 0,
+    };
+    simulation.kill(node);
+    while simulation.run_controllers() && (simulation.run_nodes() || simulation.advance()) {}
+    let outcome = simulation.outcome(node);
+    simulation.undo();
+    outcome
+}
+
+/// Leaves out what would change pods for other reasons than the failure, and what affects no pod.
+fn takes_part(work: &Work) -> bool {
+    let starts_changes =
+        matches!(work, Work::Deployment(_) | Work::CronJob(_) | Work::Namespace(_) | Work::Classes);
+    !starts_changes
+        && !matches!(work, Work::Endpoints(_) | Work::Ingresses | Work::Balancers | Work::ExpireEvents)
+}
+
+impl Simulation<'_> {
+    fn kill(&mut self, name: &str) {
+        let (key, mut step) = (nodes::key(name), Step::default());
+        if let Some(node) = self.control.cache.get(&key) {
+            step.put(key, node.kind, health::with_health(&node.object, Health::Dead, self.now.wall));
+        }
+        self.apply(step);
+    }
+
+    /// Returns whether they converged.
+    fn run_controllers(&mut self) -> bool {
+        while let Some(work) = self.control.work_queue.queue.pop_first() {
+            if !takes_part(&work) {
+                continue;
+            }
+            self.reconciliations += 1;
+            if self.reconciliations > MAX_RECONCILIATIONS {
+                tracing::error!(?work, "the controllers did not converge in a failover check");
+                return false;
+            }
+            for step in self.control.reconcile(self.view, self.now, &work) {
+                self.control.timers.extend(step.wake.map(|at| (monotonic(self.now, at), work.clone())));
+                self.control.work_queue.queue.extend(step.requeue.then(|| work.clone()));
+                self.apply(step);
+            }
+        }
+        true
+    }
+
+    fn apply(&mut self, step: Step) {
+        for event in step.events {
+            let messages = if event.reason == "NodeNotReady" { &mut self.waiting } else { &mut self.events };
+            messages.insert(event.object.uid().into(), event.message);
+        }
+        for (key, write) in step.writes {
+            self.originals.entry(key.clone()).or_insert_with(|| self.control.cache.get(&key).cloned());
+            if write.object.as_ref().is_some_and(|(kind, _)| *kind == Pod::KIND) {
+                self.pods.insert(key.clone());
+            }
+            self.control.write(key, write);
+        }
+    }
+
+    /// Whether the simulation created this pod, or gave it its node.
+    fn is_new(&self, key: &ObjectKey, pod: &Object) -> bool {
+        let place = |pod: &'_ Object| (pod.uid().to_string(), Pod::of(pod).spec().node_name().to_string());
+        let original = self.originals.get(key);
+        original.is_some_and(|old| old.as_ref().is_none_or(|old| place(&old.object) != place(pod)))
+    }
+
+    /// The tracked pods on reachable nodes.
+    fn managed_pods(&self) -> impl Iterator<Item = (&ObjectKey, &Object)> {
+        let cache = &self.control.cache;
+        let pods = self.pods.iter().filter_map(|key| Some((key, &cache.get(key)?.object)));
+        pods.filter(|(_, pod)| !nodes::is_unreachable(cache, Pod::of(pod).spec().node_name()))
+    }
+
+    /// Starts and stops pods. Returns whether there were any.
+    fn run_nodes(&mut self) -> bool {
+        let (mut step, mut started) = (Step::default(), Vec::new());
+        for (key, pod) in self.managed_pods() {
+            let phase = Pod::of(pod).status().phase();
+            let has_ended = matches!(phase, PodPhase::Succeeded | PodPhase::Failed);
+            match stops_at(pod) {
+                Some(at) if at > self.now.wall => {}
+                Some(_) if pod.finalizers().is_empty() => step.delete(key.clone()),
+                Some(_) if !has_ended => {
+                    step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Failed))
+                }
+                None if !has_ended && phase != PodPhase::Running && self.is_new(key, pod) => {
+                    step.put(key.clone(), Pod::KIND, self.in_phase(pod, PodPhase::Running));
+                    started
+                        .push((pod.uid().to_string(), (self.now.millis - self.began.millis).div_ceil(1000)));
+                }
+                _ => {}
+            }
+        }
+        let has_acted = !step.writes.is_empty();
+        self.started.extend(started);
+        self.apply(step);
+        has_acted
+    }
+
+    fn in_phase(&self, pod: &Object, phase: PodPhase<'_>) -> Object {
+        let mut pod = pod.clone();
+        if phase == PodPhase::Running {
+            let ready = Condition { name: "Ready", status: True, reason: "", message: "" };
+            conditions::set(&mut pod, &ready, &rfc3339(self.now.wall));
+        }
+        Pod::edit(&mut pod).status().phase().set(phase);
+        pod
+    }
+
+    /// Moves the clock to the next timer or end of a grace period. Returns whether there is one.
+    fn advance(&mut self) -> bool {
+        let stops = self.managed_pods().filter_map(|(_, pod)| stops_at(pod)).filter(|at| *at > self.now.wall);
+        let timer = self.control.timers.first().map(|(at, _)| *at);
+        let next = stops.map(|at| monotonic(self.now, at)).chain(timer).min();
+        let Some(millis) = next.filter(|at| at - self.began.millis <= HORIZON_MS) else { return false };
+        let elapsed = SignedDuration::from_millis((millis - self.began.millis).cast_signed());
+        self.now = Now { millis, wall: self.began.wall.checked_add(elapsed).unwrap_or(Timestamp::MAX) };
+        while let Some((_, work)) = self.control.timers.first().filter(|(at, _)| *at <= millis).cloned() {
+            self.control.timers.pop_first();
+            self.control.fire_timer(work);
+        }
+        true
+    }
+
+    fn outcome(&self, dead: &str) -> Outcome {
+        let (cache, mut outcome) = (&self.control.cache, Outcome::default());
+        for (key, original) in &self.originals {
+            let current = cache.get(key).filter(|pod| pod.pod.as_ref().is_some_and(|pod| pod.is_active()));
+            let current = current.map(|pod| &pod.object);
+            if let Some(pod) = current.filter(|pod| self.is_new(key, pod)) {
+                if let Some(seconds) = self.started.get(pod.uid()) {
+                    outcome.started.push((pod.clone(), *seconds));
+                } else if Pod::of(pod).spec().node_name().is_empty() {
+                    let reason = conditions::get(pod, "PodScheduled").map(|condition| condition.message());
+                    let reason = reason.unwrap_or("It waits for a scheduling gate or another scheduler");
+                    outcome.unschedulable.push((pod.clone(), reason.into()));
+                }
+            }
+            let Some(Cached { object: old, pod: Some(info), .. }) = original else { continue };
+            if info.node == dead {
+                let prefix = format!("Node {dead} is unreachable. ");
+                let reason = self.waiting.get(old.uid()).map(|reason| reason.trim_start_matches(&prefix));
+                outcome.waiting.extend(reason.map(|reason| (old.clone(), reason.into())));
+            } else if info.is_active()
+                && !nodes::is_lost(cache, &info.node)
+                && current.is_none_or(|pod| pod.uid() != old.uid())
+            {
+                let reason = self.events.get(old.uid()).map_or("Its controller stops it", String::as_str);
+                outcome.displaced.push((old.clone(), reason.into()));
+            }
+        }
+        outcome
+    }
+
+    fn undo(self) {
+        for (key, original) in self.originals {
+            match original {
+                Some(old) => self.control.cache.put(key, old.kind, old.object, old.revision),
+                None => self.control.cache.remove(&key),
+            };
+        }
+    }
+}
+
+/// The end of a terminating pod's grace period.
+fn stops_at(pod: &Object) -> Option<Timestamp> {
+    pod.meta().deletion_timestamp().timestamp()
+}

@@ -1,0 +1,163 @@
+//! Tests the failover forecast against what the controllers then do.
+
+use api::skein_v1::{NodeForecast, QuorumForecast};
+use serde_json::{Value, json};
+
+use super::fixture::{Fixture, deployment};
+use crate::fencing::Leases;
+use crate::forecast::Forecaster;
+
+fn forecaster(fixture: &Fixture) -> Forecaster {
+    Forecaster::new(fixture.view(), fixture.now(), Default::default(), fixture.eviction_paused)
+}
+
+fn given(node: &str, holds: bool) -> NodeForecast {
+    NodeForecast {
+        node: node.into(),
+        quorum: QuorumForecast { holds, ..Default::default() },
+        ..Default::default()
+    }
+}
+
+/// Each workload with its ready, surviving and recovered replicas, and the seconds until its replacement.
+fn summary(forecast: &NodeForecast) -> Vec<String> {
+    let lines = forecast.workloads.iter().map(|one| {
+        let seconds = one.replaced_after_seconds.map_or("never".into(), |seconds| seconds.to_string());
+        format!("{}/{} {} {} {} {seconds}", one.kind, one.name, one.ready, one.surviving, one.recovered)
+    });
+    lines.collect()
+}
+
+fn with_spec(mut workload: Value, field: &str, value: Value) -> Value {
+    workload["spec"]["template"]["spec"][field] = value;
+    workload
+}
+
+fn requesting(name: &str, replicas: i64, cpu: &str) -> Value {
+    let container = json!({"name": "c", "image": "x:1", "resources": {"requests": {"cpu": cpu}}});
+    with_spec(deployment(name, replicas), "containers", json!([container]))
+}
+
+/// Nodes `a` and `b`, with these objects and all their pods on `a`.
+fn on_first_node(objects: &[(&str, Value)]) -> Fixture {
+    let mut fixture = Fixture::new(&["a"]);
+    objects.iter().for_each(|(kind, object)| drop(fixture.create(kind, object.clone())));
+    fixture.converge();
+    fixture.add_node("b", json!({}));
+    fixture.converge();
+    if let Some(update) = Leases::new("a", [].into()).renew(0, &fixture.view(), true) {
+        fixture.store(&update.node);
+    }
+    fixture
+}
+
+#[test]
+fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
+    let toleration =
+        json!([{"key": crate::health::UNREACHABLE, "operator": "Exists", "tolerationSeconds": 60}]);
+    let mut stored = deployment("stored", 1);
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    stored["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    let pod = |name: &str, annotations: Value| {
+        let spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
+        json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec})
+    };
+    let mut fixture = on_first_node(&[
+        ("Deployment", deployment("web", 2)),
+        ("Deployment", with_spec(deployment("patient", 1), "tolerations", toleration)),
+        ("StatefulSet", deployment("fenced", 1)),
+        ("StatefulSet", stored),
+        ("DaemonSet", deployment("everywhere", 1)),
+        ("Pod", pod("bare", json!({}))),
+        (
+            "Pod",
+            pod("moved", json!({api::containers::CONTAINER: "true", api::containers::RESCHEDULE: "true"})),
+        ),
+    ]);
+    let mut all = forecaster(&fixture);
+    let forecast = all.predict(given("a", true));
+    let expected = [
+        "Container/moved 1 0 1 0",
+        "Deployment/patient 1 0 1 60",
+        "Deployment/web 2 0 2 0",
+        "Pod/bare 1 0 0 never",
+        "StatefulSet/fenced 1 0 1 13",
+        "StatefulSet/stored 1 0 0 never",
+    ];
+    assert_eq!(summary(&forecast), expected);
+    assert_eq!(forecast.risks, ["outage", "interruption"]);
+    assert_eq!(forecast.workloads[3].reason, "No controller replaces this pod");
+    assert!(forecast.workloads[5].reason.contains("cannot run on another node"));
+    assert!(all.predict(given("b", true)).risks.is_empty());
+    assert_eq!(all.predict(given("a", true)), forecast, "a forecast leaves nothing behind");
+
+    let stranded = all.predict(given("b", false));
+    assert_eq!(summary(&stranded), ["StatefulSet/fenced 1 0 0 never"], "it is frozen without a quorum");
+    assert_eq!(stranded.risks, ["quorum", "outage"]);
+    assert!(all.predict(given("a", false)).workloads.iter().all(|workload| workload.recovered == 0));
+
+    fixture.kill_node("a");
+    fixture.advance(61);
+    assert_eq!(fixture.spread()["b"], 1 + forecast.workloads.iter().map(|one| one.recovered).sum::<usize>());
+    assert!(forecaster(&fixture).predict(given("a", true)).is_down);
+}
+
+#[test]
+fn replacements_that_do_not_fit_have_the_schedulers_reason() {
+    let mut fixture = Fixture::new(&["a", "b", "c"]);
+    fixture.create("Deployment", requesting("large", 3, "3"));
+    fixture.create("Deployment", requesting("waiting", 1, "9"));
+    fixture.deployment("small", 6);
+    fixture.converge();
+    let forecast = forecaster(&fixture).predict(given("a", true));
+    assert_eq!(summary(&forecast), ["Deployment/large 3 2 2 never"]);
+    assert_eq!((forecast.unschedulable.len(), forecast.risks), (1, vec!["capacity".into()]));
+    fixture.change("Node", "a", |node| {
+        *node = crate::health::with_health(node, crate::health::Health::Dead, jiff::Timestamp::UNIX_EPOCH)
+    });
+    fixture.converge();
+    let is_waiting =
+        |pod: &api::Object| pod.name().starts_with("large") && pod.text("/spec/nodeName").is_empty();
+    let pod = fixture.active().into_iter().find(is_waiting).unwrap();
+    assert_eq!(forecast.unschedulable[0].reason, pod.list("/status/conditions")[0]["message"]);
+}
+
+#[test]
+fn nothing_returns_while_eviction_is_paused() {
+    let mut fixture = on_first_node(&[("Deployment", deployment("web", 1))]);
+    fixture.eviction_paused = true;
+    let forecast = forecaster(&fixture).predict(given("a", true));
+    assert_eq!(summary(&forecast), ["Deployment/web 1 0 0 never"]);
+    assert!(forecast.workloads[0].reason.contains("paused"));
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a measurement")]
+fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
+    let names: Vec<String> = (0..100).map(|number| format!("node-{number}")).collect();
+    let mut fixture = Fixture::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    for number in 0..250 {
+        let name = format!("app-{number}");
+        let set = fixture.create("ReplicaSet", requesting(&name, 20, "10m"));
+        let service = json!({"selector": {"app": name}, "ports": [{"port": 80}]});
+        fixture.create("Service", json!({"metadata": {"name": name}, "spec": service}));
+        for replica in 0..20 {
+            let mut pod = set.0["spec"]["template"].clone();
+            pod["metadata"]["name"] = json!(format!("{name}-{replica}"));
+            pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": name, "uid": set.uid(), "controller": true}]);
+            pod["spec"]["nodeName"] = json!(names[(number * 20 + replica) % 100]);
+            pod["status"] = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+            fixture.create("Pod", pod);
+        }
+    }
+    let began = std::time::Instant::now();
+    let mut all = forecaster(&fixture);
+    let loaded = began.elapsed();
+    for name in &names[..10] {
+        let forecast = all.predict(given(name, true));
+        assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
+    }
+    println!("loaded in {loaded:?}, ten nodes checked after {:?}", began.elapsed());
+    // Relative to the loading, so that the machine's speed does not matter.
+    assert!(began.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
+}

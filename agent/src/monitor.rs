@@ -4,6 +4,7 @@
 
 pub(crate) mod autoscaler;
 mod containers;
+pub(crate) mod failover;
 pub(crate) mod history;
 mod page;
 mod state;

@@ -278,7 +278,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Doctor(doctor) => return doctor.run(&client).await,
         Command::Upgrade(upgrade) => upgrade.run(&client).await?,
         Command::Token(token) => token.run(&client).await?,
-        Command::Cluster(cluster) => cluster.run(&client).await?,
+        Command::Cluster(cluster) => return cluster.run(&client).await,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,
         Command::Credential(credential) => credential.run(&client).await?,

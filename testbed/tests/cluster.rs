@@ -43,6 +43,8 @@ mod exhaustion;
 mod fabric;
 #[path = "cluster/failing_disk.rs"]
 mod failing_disk;
+#[path = "cluster/failover_check.rs"]
+mod failover_check;
 #[path = "cluster/fencing.rs"]
 mod fencing;
 #[path = "cluster/getting_started.rs"]

@@ -124,6 +124,14 @@ impl Asked {
         vec![match (verb, parts.as_slice()) {
             ("get", ["registry"]) => Attributes::url(verb, "/skein/v1/registry"),
             ("get", ["cluster" | "history"]) => own(verb, "cluster/status"),
+            // The result names pods, volumes and images of all namespaces.
+            ("get", ["failover"]) => {
+                let lists = ["nodes", "pods", "persistentvolumes"].map(|kind| core("list", kind, "", ""));
+                return [own(verb, "cluster/status"), own("list", "images")]
+                    .into_iter()
+                    .chain(lists)
+                    .collect();
+            }
             ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
             // These start pods or send packets.
             ("get", ["doctor"] | ["network", "check"]) | ("create", ["locate", _]) => {

@@ -39,6 +39,10 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         (Method::GET, ["history"]) => {
             http::reply(200, &crate::monitor::history::entries(&cluster.store.view()))
         }
+        (Method::GET, ["failover"]) => http::reply(
+            200,
+            &crate::monitor::failover::check(&server.images, &query.all("node").collect()).await?,
+        ),
         (Method::GET, ["doctor"]) => {
             let has_joined = query.is_true("joined");
             let findings =

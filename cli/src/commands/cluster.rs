@@ -1,10 +1,12 @@
 //! `skein init`, `join`, `token` and `cluster`. The commands for single nodes are in [`node`] and [`drain`].
 
 mod drain;
+mod failover;
 mod node;
 
 use std::io::Read;
 use std::net::SocketAddr;
+use std::process::ExitCode;
 
 use agent::copies::ImageHealth;
 use agent::start::parse_address;
@@ -172,6 +174,8 @@ pub enum Cluster {
         #[command(flatten)]
         output: super::Output,
     },
+    /// Predict, for each node, what would happen if it died now. Exits with 3 if there is a risk.
+    CheckFailover(failover::CheckFailover),
     /// Recover from a permanent loss of quorum. Without --yes, only shows the plan.
     Recover {
         /// Name of a voter that is destroyed or permanently powered off (repeatable).
@@ -224,8 +228,9 @@ pub enum Cluster {
 }
 
 impl Cluster {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        match self {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        let done = match self {
+            Cluster::CheckFailover(check) => return check.run(client).await,
             Cluster::Status { output } => status(client, &output).await,
             Cluster::History { output } => history(client, &output).await,
             Cluster::Voters { count } => {
@@ -262,7 +267,8 @@ impl Cluster {
                 print_created(&restored);
                 Ok(())
             }
-        }
+        };
+        done.map(|()| ExitCode::SUCCESS)
     }
 }
 

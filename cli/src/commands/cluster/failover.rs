@@ -1,0 +1,124 @@
+//! `skein cluster check-failover`: prints what would happen if each node died now.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use api::skein_v1::{FailoverCheck, NodeForecast, PodForecast, QuorumForecast, WorkloadForecast, risk};
+use clap::Args;
+
+use crate::client::{Client, ClientError, decode, escape};
+use crate::commands::{CommandError, Output};
+use crate::output::{self, Format};
+
+/// The exit code if a node has one of the selected risks.
+const AT_RISK: u8 = 3;
+
+#[derive(Debug, Args)]
+pub struct CheckFailover {
+    /// Nodes to check, each by itself [default: all].
+    #[arg(value_name = "NODE")]
+    nodes: Vec<String>,
+    /// Risks that make the exit code 3, separated by commas.
+    #[arg(long, value_name = "RISKS", value_delimiter = ',', value_parser = risk::ALL, default_value = "quorum,outage,capacity,data")]
+    fail_on: Vec<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl CheckFailover {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        let query: Vec<String> = self.nodes.iter().map(|node| format!("node={}", escape(node))).collect();
+        let response = match client.get(&format!("/skein/v1/failover?{}", query.join("&"))).await {
+            Err(ClientError::Api { code: 404, .. }) => {
+                let why = "the agent is older than this command: run 'skein upgrade FILE'";
+                return Err(CommandError::Environment(why.into()));
+            }
+            response => response?,
+        };
+        let check: FailoverCheck = decode(response.clone())?;
+        if !check.is_current {
+            output::warn("the cluster has no quorum now, so this node's state may be outdated");
+        }
+        match self.output.format {
+            Some(Format::Json) => output::raw(&output::json(&response)),
+            Some(Format::Yaml) => output::raw(&output::yaml(&response)),
+            _ => output::print(&report(&check.nodes)),
+        }
+        let is_at_risk =
+            check.nodes.iter().flat_map(|node| &node.risks).any(|risk| self.fail_on.contains(risk));
+        Ok(if is_at_risk { AT_RISK.into() } else { ExitCode::SUCCESS })
+    }
+}
+
+fn report(nodes: &[NodeForecast]) -> String {
+    let row = |node: &NodeForecast| {
+        let QuorumForecast { holds, voters, remaining } = node.quorum;
+        let quorum = format!("{} ({remaining} of {voters})", if holds { "holds" } else { "lost" });
+        let risks = if node.risks.is_empty() { "none".into() } else { node.risks.join(", ") };
+        match node.is_down {
+            true => vec![node.node.clone(), "-".into(), "-".into(), "already down".into()],
+            false => vec![node.node.clone(), node.pods.to_string(), quorum, risks],
+        }
+    };
+    let headers = ["NODE", "PODS", "QUORUM", "RISKS"].map(String::from);
+    let mut text = output::layout(&headers, &nodes.iter().map(row).collect::<Vec<_>>());
+    for node in nodes {
+        let lines = details(node);
+        if !lines.is_empty() {
+            text += &format!("\nIf {} dies:\n  {}\n", node.node, lines.join("\n  "));
+        }
+    }
+    text
+}
+
+fn details(node: &NodeForecast) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !node.quorum.holds && !node.is_down {
+        lines.push("The quorum is lost: nothing can be changed or replaced until a voter returns".into());
+    }
+    lines.extend(node.workloads.iter().map(workload));
+    // The scheduler's reason is on the line of the workload, if it has one.
+    let is_explained =
+        |pod: &&PodForecast| node.workloads.iter().any(|workload| workload.reason == pod.reason);
+    let mut waiting = BTreeMap::<_, usize>::new();
+    for pod in &node.unschedulable {
+        let reason = Some(pod).filter(|pod| !is_explained(pod)).map(|pod| format!(": {}", pod.reason));
+        *waiting.entry((owner(pod), reason.unwrap_or_default())).or_default() += 1;
+    }
+    for ((owner, reason), count) in waiting {
+        let pods = if count == 1 {
+            format!("1 pod of {owner} fits")
+        } else {
+            format!("{count} pods of {owner} fit")
+        };
+        lines.push(format!("{pods} on no other node{reason}"));
+    }
+    let displaced = node.displaced.iter();
+    lines.extend(
+        displaced.map(|pod| format!("Pod {}/{} is stopped: {}", pod.namespace, pod.name, pod.reason)),
+    );
+    lines.extend(node.volumes.iter().map(|volume| format!("Volume {volume} has no other copy")));
+    lines.extend(node.images.iter().map(|image| format!("Image {image} has no other copy")));
+    lines
+}
+
+fn owner(pod: &PodForecast) -> String {
+    pod.workload.replacen('/', &format!(" {}/", pod.namespace), 1)
+}
+
+fn workload(workload: &WorkloadForecast) -> String {
+    let WorkloadForecast { kind, namespace, name, ready, surviving, recovered, reason, .. } = workload;
+    let effect = match (surviving, workload.replaced_after_seconds) {
+        (0, None) => "stops and does not return".into(),
+        (0, Some(0)) => "stops and is restarted at once".into(),
+        (0, Some(seconds)) => format!("stops and is restarted after about {seconds} s"),
+        _ => "keeps running".to_string(),
+    };
+    let count = if (1..*ready).contains(recovered) {
+        format!(" with {recovered} of {ready} replicas")
+    } else {
+        String::new()
+    };
+    let separator = if reason.is_empty() { "" } else { ": " };
+    format!("{kind} {namespace}/{name} {effect}{count}{separator}{reason}")
+}

@@ -9,6 +9,7 @@ import { CLAIMS, INGRESSES, NAMESPACES, NODES, PODS, SERVICES, WORKLOADS } from 
 import { signedOut } from "./api/session";
 import { capitalize } from "./model/format";
 import { EventsPage } from "./pages/Events";
+import { FailoverPage } from "./pages/Failover";
 import { HistoryPage } from "./pages/History";
 import { ImagesPage } from "./pages/Images";
 import { IngressesPage, IngressPage } from "./pages/Ingresses";
@@ -71,6 +72,7 @@ const SECTIONS: Section[] = [
   { path: "volumes", title: "Volumes", icon: "disk", List: VolumesPage, Detail: ClaimPage, resources: [CLAIMS] },
   { path: "events", title: "Events", icon: "pulse", List: EventsPage },
   { path: "history", title: "History", icon: "clock", List: HistoryPage },
+  { path: "failover", title: "Failover", icon: "shield", List: FailoverPage },
 ];
 
 export function App() {

@@ -30,6 +30,7 @@ const PAGES = {
   "persistentvolumeclaims/shop/data-db-0": "1 total",
   events: "total",
   history: "LeaderElected",
+  failover: "has no other copy",
 };
 
 for (const colorScheme of ["light", "dark"] as const) {
@@ -51,6 +52,25 @@ for (const colorScheme of ["light", "dark"] as const) {
     });
   }
 }
+
+test("the failover page names what depends on one node", async ({ page, open }) => {
+  await open();
+  await visit(page, "failover");
+  const card = region(page, `If ${skein("get pod -n shop db-0 -o jsonpath={.spec.nodeName}")} dies`);
+  await expect(card).toContainText("2 of 3 voters would remain");
+  await expect(card).toContainText(/Outage.*StatefulSet shop\/db stops and does not return.*cannot run on another/);
+  await expect(card).toContainText("Volume shop/data-db-0");
+  await expect(page.getByRole("main")).not.toContainText("shop/web");
+  skein("scale deployment/web -n shop --replicas 1");
+  await expect(async () => {
+    await button(page, "Check again").click();
+    await expect(page.getByRole("main")).toContainText("shop/web stops and is restarted at once", { timeout: 1000 });
+  }).toPass();
+  skein("scale deployment/web -n shop --replicas 6");
+  skein("rollout status deployment/web -n shop");
+  await card.getByRole("link", { name: "shop/db" }).click();
+  await expect(page.getByRole("heading", { name: "db", exact: true })).toBeVisible();
+});
 
 test("the map shows roles and pods, and explains a failure", async ({ page, open }) => {
   await open();

@@ -22,6 +22,10 @@ test("the map shows pods moving when the leader, which serves the console, loses
   await expect(page.getByRole("article").filter({ hasText: "Leader" })).toContainText(leader());
   await screenshot(page, "node-down");
 
+  await visit(page, "failover");
+  await expect(region(page, `If ${victim} dies`)).toContainText("down already");
+  await expect(region(page, `If ${leader()} dies`)).toContainText("The quorum is lost");
+  await screenshot(page, "failover");
   await visit(page, "history");
   await expect(row(page, "NodeDied")).toContainText(victim);
 

@@ -285,7 +285,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Doctor(doctor) => return doctor.run(&client).await,
         Command::Upgrade(upgrade) => upgrade.run(&client).await?,
         Command::Token(token) => token.run(&client).await?,
-        Command::Cluster(cluster) => cluster.run(&client).await?,
+        Command::Cluster(cluster) => return cluster.run(&client).await,
         Command::Chaos(chaos) => return chaos.run(&client).await,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,
@@ -356,17 +356,19 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Rmi(rmi) => rmi.run(&client).await?,
         Command::Completion(completion) => completion.run()?,
         Command::Man(man) => man.run()?,
-        Command::Version => {
-            let (oldest, newest) = ::agent::cluster_versions();
-            println!(
-                "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest}) commit {}",
-                env!("CARGO_PKG_VERSION"),
-                api::KUBERNETES_VERSION,
-                COMMIT.unwrap_or("unknown")
-            )
-        }
+        Command::Version => println!("{}", version()),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn version() -> String {
+    let (oldest, newest) = ::agent::cluster_versions();
+    format!(
+        "skein {} (Kubernetes API {}, cluster versions {oldest} to {newest}) commit {}",
+        env!("CARGO_PKG_VERSION"),
+        api::KUBERNETES_VERSION,
+        COMMIT.unwrap_or("unknown")
+    )
 }
 
 /// How a format is chosen.

@@ -27,6 +27,8 @@ mod controllers;
 mod create;
 #[path = "cluster/default_isolation.rs"]
 mod default_isolation;
+#[path = "cluster/diagnostics.rs"]
+mod diagnostics;
 #[path = "cluster/disk.rs"]
 mod disk;
 #[path = "cluster/distribution.rs"]
@@ -43,6 +45,8 @@ mod exhaustion;
 mod fabric;
 #[path = "cluster/failing_disk.rs"]
 mod failing_disk;
+#[path = "cluster/failover_check.rs"]
+mod failover_check;
 #[path = "cluster/fencing.rs"]
 mod fencing;
 #[path = "cluster/getting_started.rs"]

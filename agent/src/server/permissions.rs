@@ -124,6 +124,14 @@ impl Asked {
         vec![match (verb, parts.as_slice()) {
             ("get", ["registry"]) => Attributes::url(verb, "/skein/v1/registry"),
             ("get", ["cluster" | "history"]) => own(verb, "cluster/status"),
+            // The result names pods, volumes and images of all namespaces.
+            ("get", ["failover"]) => {
+                let lists = ["nodes", "pods", "persistentvolumes"].map(|kind| core("list", kind, "", ""));
+                return [own(verb, "cluster/status"), own("list", "images")]
+                    .into_iter()
+                    .chain(lists)
+                    .collect();
+            }
             ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
             // These start pods or send packets.
             ("get", ["doctor"] | ["network", "check"]) | ("create", ["locate", _]) => {
@@ -174,6 +182,10 @@ impl Asked {
             }
             ("create", ["containers", namespace, name, "start" | "stop" | "restart" | "kill"]) => {
                 core("patch", "pods", namespace, name)
+            }
+            ("get", ["deleted-pods", namespace]) => core(verb, "pods/log", namespace, ""),
+            ("get", ["deleted-pods", namespace, name] | ["deleted-pods", namespace, name, "log"]) => {
+                core(verb, "pods/log", namespace, name)
             }
             ("create", ["attach", namespace, name]) => core(verb, "pods/attach", namespace, name),
             ("create", ["port-forward", namespace, name]) => core(verb, "pods/portforward", namespace, name),

@@ -41,6 +41,10 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         (Method::GET, ["history"]) => {
             http::reply(200, &crate::monitor::history::entries(&cluster.store.view()))
         }
+        (Method::GET, ["failover"]) => http::reply(
+            200,
+            &crate::monitor::failover::check(&server.images, &query.all("node").collect()).await?,
+        ),
         (Method::GET, ["doctor"]) => {
             let has_joined = query.is_true("joined");
             let findings =
@@ -83,6 +87,15 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         }
         (Method::GET, ["containers", namespace, name, "usage"]) => {
             containers::usage(&server.access, namespace, name, query.get("container")).await
+        }
+        (Method::GET, ["deleted-pods", namespace]) => {
+            pod_streams::deleted::list(&server.access, namespace, "").await
+        }
+        (Method::GET, ["deleted-pods", namespace, name]) => {
+            pod_streams::deleted::list(&server.access, namespace, name).await
+        }
+        (Method::GET, ["deleted-pods", namespace, name, "log"]) => {
+            pod_streams::deleted::log(&server.access, namespace, name, &query).await
         }
         (Method::DELETE, ["build-cache"]) => build::prune(&server.builder).await,
         (Method::GET, ["containers", namespace, name, "changes"]) => {

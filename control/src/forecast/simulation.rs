@@ -80,8 +80,10 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
 
 /// Leaves out what would change pods for other reasons than the failure, and what affects no pod.
 fn takes_part(work: &Work) -> bool {
-    let starts_changes =
-        matches!(work, Work::Deployment(_) | Work::CronJob(_) | Work::Namespace(_) | Work::Classes);
+    let starts_changes = matches!(
+        work,
+        Work::Deployment(_) | Work::CronJob(_) | Work::Namespace(_) | Work::Classes | Work::Rebalance
+    );
     !starts_changes
         && !matches!(work, Work::Endpoints(_) | Work::Ingresses | Work::Balancers | Work::ExpireEvents)
 }

@@ -161,3 +161,18 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
     // Relative to the loading, so that the machine's speed does not matter.
     assert!(began.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
 }
+
+#[test]
+fn a_preempted_pod_is_reported_as_displaced() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.create("PriorityClass", json!({"metadata": {"name": "high"}, "value": 1000}));
+    fixture
+        .create("Deployment", with_spec(requesting("important", 1, "3"), "priorityClassName", json!("high")));
+    fixture.converge();
+    fixture.add_node("b", json!({}));
+    fixture.create("Deployment", requesting("batch", 1, "3"));
+    fixture.converge();
+    let forecast = forecaster(&fixture).predict(given("a", true));
+    assert_eq!(summary(&forecast), ["Deployment/batch 1 0 0 never", "Deployment/important 1 0 1 30"]);
+    assert!(forecast.displaced[0].reason.starts_with("Preempted"));
+}

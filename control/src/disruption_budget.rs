@@ -10,7 +10,7 @@ use api::validate::workload::share;
 use super::cache::Cached;
 use super::conditions::{self, Condition};
 use super::key::{ObjectKey, Uid};
-use super::replica_set::is_serving;
+use super::nodes::is_serving;
 use super::step::{Context, Step};
 
 /// The expected pods of a budget, and how many of them must be healthy.

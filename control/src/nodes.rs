@@ -38,6 +38,11 @@ pub fn is_lost(cache: &Cache, node: &str) -> bool {
     health(cache, node) == Health::Dead
 }
 
+/// Whether the pod is active and ready on a node that is not lost.
+pub fn is_serving(cx: &Context<'_>, pod: &PodInfo) -> bool {
+    pod.is_active() && pod.is_ready() && !is_lost(cx.cache, &pod.node)
+}
+
 /// Whether the node's agent is unreachable, for whatever reason.
 pub fn is_unreachable(cache: &Cache, node: &str) -> bool {
     health(cache, node) != Health::Healthy

@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use super::cache::{Cached, PodRef};
 use super::conditions::{self, Condition};
 use super::key::ObjectKey;
+pub use super::nodes::is_serving;
 use super::pod::PodInfo;
 use super::rebalance::moving::Move;
 use super::step::{Context, Step};
@@ -67,11 +68,6 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCou
 
 fn is_available(cx: &Context<'_>, pod: &PodInfo, min_ready_seconds: i64) -> bool {
     min_ready_seconds == 0 || pod.available_from(min_ready_seconds).is_some_and(|at| at <= cx.now.wall)
-}
-
-/// Whether the pod is active and ready on a node that is not lost.
-pub fn is_serving(cx: &Context<'_>, pod: &PodInfo) -> bool {
-    pod.is_active() && pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node)
 }
 
 /// How many more unscheduled pods this owner may have.

@@ -20,8 +20,8 @@ use crate::cache::{Cache, Load, PodRef};
 use crate::conditions::{self, Condition};
 use crate::fencing::policy;
 use crate::key::ObjectKey;
+use crate::nodes::is_serving;
 use crate::pod::PodInfo;
-use crate::replica_set::is_serving;
 use crate::step::{Context, Step};
 use crate::{disruption_budget, priority, removal};
 

@@ -110,11 +110,15 @@ function NodeCard({ node, isDown, quorum, pods, workloads, unschedulable, displa
         <Name kind="Pod" {...{ namespace, name }} /> is stopped
       </Effect>
     )),
-    ...[...volumes.map((name) => `Volume ${name}`), ...images.map((name) => `Image ${name}`)].map((data) => (
-      <Effect key={data} risk={DATA}>
-        {data} has no other copy
-      </Effect>
-    )),
+    ...[...volumes.map((name) => `Volume ${name}`), ...images.map((name) => `Image ${name}`)].map((data) => {
+      // A volume's name is followed by its location in parentheses.
+      const [, name, location] = /^(.*?)(?: \((.*)\))?$/.exec(data) ?? [];
+      return (
+        <Effect key={data} risk={DATA} reason={location}>
+          {name} has no other copy
+        </Effect>
+      );
+    }),
   ].filter(Boolean);
   const summary = `${count(pods, "pod")} · ${quorum.remaining} of ${count(quorum.voters, "voter")} would remain`;
   return (
@@ -122,7 +126,7 @@ function NodeCard({ node, isDown, quorum, pods, workloads, unschedulable, displa
       {isDown ? (
         <Note>This node is down already.</Note>
       ) : effects.length === 0 ? (
-        <Note tone="good">Every workload keeps running, and no data is lost.</Note>
+        <Note tone="good">Every workload keeps running, and no volume or image is only on this node.</Note>
       ) : (
         <ul class="effects">{effects}</ul>
       )}

@@ -20,18 +20,18 @@ type Row = Entry & { position: number };
 const TONES: Record<string, Tone> = { NodeDied: "bad", AgentStopped: "warn", NodeReturned: "good", NodeJoined: "good" };
 
 const COLUMNS: Column<Row>[] = [
-  { ...ageColumn<Row>("Age", ({ time }) => time), order: ({ position }) => -position, essential: true },
+  { ...ageColumn<Row>("Age", ({ time }) => time, 4.5), order: ({ position }) => -position, essential: true },
   { title: "Time (UTC)", width: 11.5, value: ({ time }) => time.replace("T", " ").replace("Z", "") },
   {
     title: "Event",
-    width: 11,
+    width: 10.5,
     essential: true,
     value: ({ event }) => event,
     render: ({ event }) => <Badge tone={TONES[event] ?? "idle"} label={event} />,
   },
   {
     title: "Node",
-    width: 10,
+    width: 8,
     essential: true,
     value: ({ node }) => node,
     render: ({ node }) => <Link kind="Node" name={node} />,

@@ -41,12 +41,15 @@ fn until_state(world: &World, witness: usize, node: usize, state: &str) {
     });
 }
 
+/// Asks every node, because one that has just returned may have an old state.
 fn until_healthy(world: &World) {
-    (0..3).for_each(|node| until_state(world, node, node, "alive"));
-    world.until("no drill is recorded", || {
-        let history = sh(world, 0, "skein cluster history");
-        history.matches("DrillStarted").count() == history.matches("DrillEnded").count()
-    });
+    for witness in 0..3 {
+        (0..3).for_each(|node| until_state(world, witness, node, "alive"));
+        world.until("every drill has ended", || {
+            let history = sh(world, witness, "skein cluster history");
+            history.matches("DrillStarted").count() == history.matches("DrillEnded").count()
+        });
+    }
 }
 
 /// Whether a node accepts or refuses a connection from outside.
@@ -236,16 +239,20 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     let (node, witness) = (world.host(victim).name(), (victim + 1) % 3);
     let bystanders = Bystanders::on(world, victim);
     let beat = "trap 'echo TERM >/srv/term' TERM; while :; do read now _ </proc/uptime; echo $now >>/srv/beats; sleep 0.1; done";
-    world.apply(0, &workload("StatefulSet", "db", node, beat));
+    let mut db = workload("StatefulSet", "db", node, beat);
+    let toleration = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 120});
+    db["spec"]["template"]["spec"]["tolerations"] = json!([toleration]);
+    world.apply(0, &db);
     world.apply(0, &workload("Deployment", "web", node, "sleep 1000"));
     world.until("the pods run", || ["db", "web"].iter().all(|app| world.running(0, app) == [node]));
-    let last_beat =
-        || file(world, victim, "beats").lines().rev().find_map(|line| line.parse().ok()).unwrap_or(0.0);
+    let last_beat = || {
+        file(world, victim, "beats").lines().rev().find_map(|line| line.parse::<f64>().ok()).unwrap_or(0.0)
+    };
     let restarts =
         || world.get(witness, "pod", "db-0")["status"]["containerStatuses"][0]["restartCount"].clone();
     let is_stopped = || world.status(victim).is_none();
 
-    // The node is the leader, and the one that the command talks to. The drill is shorter than a lease.
+    // The node is the leader, and the one that the command talks to. The drill is shorter than the pod's lease.
     let before = uptime();
     let effects = chaos(world, victim, &format!("kill {node} --for 8s --yes"));
     assert!(effects.contains("fenced pods (1)") && effects.contains("It is the leader"), "{effects}");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::Value;
+use serde::Deserialize;
 
 /// The directories that running pods were started with.
 #[derive(Debug, PartialEq, Eq)]
@@ -86,12 +86,23 @@ fn shim_directory(command: &str) -> Option<PathBuf> {
     Some(command.strip_prefix("skein\0shim\0--dir\0")?.split('\0').next()?.into())
 }
 
+/// The part of an OCI bundle's `config.json` that is needed here.
+#[derive(Deserialize)]
+struct Bundle {
+    root: Root,
+}
+
+#[derive(Deserialize)]
+struct Root {
+    path: String,
+}
+
 /// A container's root is below `DATA/pods/UID`.
 fn data_directory(pod: &Path) -> Option<PathBuf> {
     let marker = format!("/pods/{}/", pod.file_name()?.to_str()?);
     children(&pod.join("bundles")).find_map(|bundle| {
-        let config: Value = serde_json::from_slice(&fs::read(bundle.join("config.json")).ok()?).ok()?;
-        Some(config["root"]["path"].as_str()?.split_once(&marker)?.0.into())
+        let config: Bundle = serde_json::from_slice(&fs::read(bundle.join("config.json")).ok()?).ok()?;
+        Some(config.root.path.split_once(&marker)?.0.into())
     })
 }
 

@@ -11,8 +11,9 @@ use api::typed::Node;
 
 use super::settling::is_usable;
 use crate::cache::{Cached, PodRef};
+use crate::nodes::is_serving;
 use crate::pod::PodInfo;
-use crate::replica_set::{deletion_cost, is_serving};
+use crate::replica_set::deletion_cost;
 use crate::scheduler::{self, NodeInfo};
 use crate::step::Context;
 

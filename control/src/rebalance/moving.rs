@@ -10,8 +10,8 @@ use super::eligibility::{self, key_of};
 use crate::cache::{Cached, PodRef};
 use crate::conditions::{self, Condition};
 use crate::key::Uid;
+use crate::nodes::is_serving;
 use crate::pod::container_statuses;
-use crate::replica_set::is_serving;
 use crate::step::{Context, Step};
 use crate::{nodes, removal, template};
 

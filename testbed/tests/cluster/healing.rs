@@ -35,6 +35,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a client or command runs during the failure")]
 fn replicas_return_to_a_node_without_losing_a_request() {
     let world = World::of(3, "rebalance");
     let (index, name) = (world.follower(), world.host(world.follower()).name().to_string());
@@ -107,6 +108,7 @@ fn replicas_return_to_a_node_without_losing_a_request() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a client or command runs during the failure")]
 fn a_failed_rollout_is_rolled_back_even_if_the_leader_dies() {
     let world = World::of(3, "rollback");
     let index = world.follower();

@@ -189,10 +189,13 @@ function Connection() {
 
 function Outage() {
   const reason = useStore(outage);
-  if (!reason) return null;
+  const status = useStore(cluster);
+  const noLeader = status && !status.leader && `Node ${status.node} has no leader, and needs a quorum to elect one.`;
+  if (!reason && !noLeader) return null;
   return (
     <p class="outage" role="alert">
-      <strong>The connection is lost, and this page may be out of date.</strong> {capitalize(reason)}
+      <strong>{reason ? "The connection is lost, and this" : "This"} page may be out of date.</strong>{" "}
+      {capitalize(reason)} {noLeader}
     </p>
   );
 }

@@ -99,9 +99,19 @@ test("a workload is scaled, restarted, edited and rolled back", async ({ page, o
   const confirm = (name: string) => page.getByRole("dialog").getByRole("button", { name }).click();
   await open();
   await visit(page, "deployments/shop/web");
+  const spec = { scaleTargetRef: { apiVersion: "apps/v1", kind: "Deployment", name: "web" }, maxReplicas: 9 };
+  const autoscaler = {
+    apiVersion: "autoscaling/v2",
+    kind: "HorizontalPodAutoscaler",
+    metadata: { name: "auto" },
+    spec,
+  };
+  skein("apply -n shop -f -", JSON.stringify(autoscaler));
   await button(page, "Scale").click();
   await page.getByLabel("Replicas").fill("2");
+  await expect(page.getByRole("dialog")).toContainText("The autoscaler auto will change this again");
   await screenshot(page, "scale");
+  skein("delete hpa -n shop auto");
   await confirm("Scale");
   await expect(row(page, "Running")).toHaveCount(2);
 
@@ -121,6 +131,9 @@ test("a workload is scaled, restarted, edited and rolled back", async ({ page, o
   await button(page, "Edit").click();
   const manifest = await page.getByLabel("Manifest").inputValue();
   await page.getByLabel("Manifest").fill(manifest.replace("replicas: 2", "replicass: 6"));
+  await page.getByRole("link", { name: "Revisions" }).click();
+  await page.getByRole("link", { name: "YAML" }).click();
+  await expect(page.getByLabel("Manifest")).toHaveValue(/replicass/);
   await button(page, "Save").click();
   await expect(page.getByRole("alert")).toContainText("replicass");
   await page.getByLabel("Manifest").fill(manifest.replace("replicas: 2", "replicas: 6"));

@@ -27,6 +27,7 @@ export const STATEFUL_SETS = resource<api.Workload>("apps/v1", "StatefulSet");
 export const DAEMON_SETS = resource<api.Workload>("apps/v1", "DaemonSet");
 export const REPLICA_SETS = resource<api.Workload>("apps/v1", "ReplicaSet");
 export const CONTROLLER_REVISIONS = resource<api.ControllerRevision>("apps/v1", "ControllerRevision");
+export const AUTOSCALERS = resource<api.Autoscaler>("autoscaling/v2", "HorizontalPodAutoscaler");
 export const JOBS = resource<api.Workload>("batch/v1", "Job");
 export const CRON_JOBS = resource<api.Workload>("batch/v1", "CronJob");
 export const ENDPOINT_SLICES = resource<api.EndpointSlice>("discovery.k8s.io/v1", "EndpointSlice");

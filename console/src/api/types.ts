@@ -19,6 +19,10 @@ export interface ApiObject {
   };
 }
 
+export interface Autoscaler extends ApiObject {
+  spec: { scaleTargetRef: { kind: string; name: string }; minReplicas?: number; maxReplicas: number };
+}
+
 export interface Condition {
   type: string;
   status: string;

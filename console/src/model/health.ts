@@ -40,7 +40,7 @@ export function containerHealth(status?: ContainerStatus): Health {
   const last = status?.lastState?.terminated;
   const isCrash = last && label === "CrashLoopBackOff";
   const reason = isCrash
-    ? `The container keeps exiting, last with code ${last.exitCode} (${last.reason ?? "Error"}).`
+    ? `The container keeps exiting, last with code ${last.exitCode} (${last.reason ?? "Error"}). ${last.message ?? ""}`.trim()
     : waiting.message;
   return { tone: "bad", label, reason };
 }

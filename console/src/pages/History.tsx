@@ -17,7 +17,13 @@ interface Entry {
 /** Times have only seconds, so the position orders the entries. */
 type Row = Entry & { position: number };
 
-const TONES: Record<string, Tone> = { NodeDied: "bad", AgentStopped: "warn", NodeReturned: "good", NodeJoined: "good" };
+const TONES: Record<string, Tone> = {
+  QuorumLost: "bad",
+  NodeDied: "bad",
+  AgentStopped: "warn",
+  NodeReturned: "good",
+  NodeJoined: "good",
+};
 
 const COLUMNS: Column<Row>[] = [
   { ...ageColumn<Row>("Age", ({ time }) => time, 4.5), order: ({ position }) => -position, essential: true },

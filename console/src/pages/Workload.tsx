@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 import { useAllowed } from "../api/access";
 import { useCollection } from "../api/collection";
 import {
+  AUTOSCALERS,
   CONTROLLER_REVISIONS,
   DAEMON_SETS,
   DEPLOYMENTS,
@@ -21,7 +22,7 @@ import { controllerOf, workloadHealth } from "../model/health";
 import { type Revision, revisionsOf, rollbackPatch } from "../model/revisions";
 import type { Route } from "../router";
 import { Action, change, FORBIDDEN } from "../ui/Action";
-import { Age, Badge } from "../ui/basics";
+import { Age, Badge, Note } from "../ui/basics";
 import { ageColumn, byUid, NAME, Table } from "../ui/Table";
 import { Detail } from "./Detail";
 import { SelectedPods } from "./Pods";
@@ -102,7 +103,21 @@ function Scale({ resource, workload }: Props) {
       run={run}
     >
       <Replicas initial={workload.spec.replicas ?? 1} />
+      <AutoscalerWarning resource={resource} workload={workload} />
     </Action>
+  );
+}
+
+function AutoscalerWarning({ resource, workload: { metadata } }: Props) {
+  const autoscaler = useCollection(AUTOSCALERS, { namespace: metadata.namespace }).items.find(
+    ({ spec: { scaleTargetRef } }) => scaleTargetRef.kind === resource.kind && scaleTargetRef.name === metadata.name,
+  );
+  if (!autoscaler) return null;
+  const { minReplicas = 1, maxReplicas } = autoscaler.spec;
+  return (
+    <Note tone="warn">
+      The autoscaler {autoscaler.metadata.name} will change this again, to between {minReplicas} and {maxReplicas}.
+    </Note>
   );
 }
 

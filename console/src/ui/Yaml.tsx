@@ -1,6 +1,6 @@
 // Shows an object as YAML, and lets the user edit a workload.
 
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { stringify } from "yaml";
 import { useAllowed } from "../api/access";
 import { codeOf, messageOf } from "../api/http";
@@ -20,6 +20,14 @@ function highlight(line: string, index: number) {
   return <div key={index}>{key ? [indent, <b key="key">{key}</b>, rest] : line || " "}</div>;
 }
 
+/** Unsaved edits by the object's UID. They outlive a visit to another page. */
+const drafts = new Map<string, string>();
+
+function keepDraft(uid: string, text?: string) {
+  if (text === undefined) drafts.delete(uid);
+  else drafts.set(uid, text);
+}
+
 interface Props {
   resource: Resource;
   object: ApiObject;
@@ -27,11 +35,14 @@ interface Props {
 }
 
 export function Yaml({ resource, object, editable }: Props) {
-  const [draft, setDraft] = useState<string>();
+  const { uid } = object.metadata;
+  const [draft, setDraft] = useState(drafts.get(uid));
+  useEffect(() => setDraft(drafts.get(uid)), [uid]);
   const [error, setError] = useState("");
   const mayEdit = useAllowed("update", resource, object);
   const text = toYaml(object);
   const edit = (text?: string) => {
+    keepDraft(uid, text);
     setDraft(text);
     setError("");
   };
@@ -87,7 +98,10 @@ export function Yaml({ resource, object, editable }: Props) {
           spellcheck={false}
           wrap="off"
           value={draft}
-          onInput={(event) => setDraft(event.currentTarget.value)}
+          onInput={(event) => {
+            keepDraft(uid, event.currentTarget.value);
+            setDraft(event.currentTarget.value);
+          }}
         />
       )}
     </section>

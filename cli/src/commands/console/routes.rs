@@ -17,6 +17,7 @@ pub enum Transport {
 const COLLECTIONS: &[(&str, &str)] = &[
     ("/api/v1", "events|namespaces|nodes|persistentvolumeclaims|persistentvolumes|pods|services"),
     ("/apis/apps/v1", "controllerrevisions|daemonsets|deployments|replicasets|statefulsets"),
+    ("/apis/autoscaling/v2", "horizontalpodautoscalers"),
     ("/apis/batch/v1", "cronjobs|jobs"),
     ("/apis/discovery.k8s.io/v1", "endpointslices"),
     ("/apis/networking.k8s.io/v1", "ingresses"),

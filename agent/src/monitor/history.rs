@@ -3,11 +3,14 @@
 //! The leader compares the cluster with a stored summary, so a new leader also records what happened while none led.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use api::keys;
 use api::skein_v1::HistoryEntry;
 use api::typed::Node;
 use control::health::Health;
+use jiff::Timestamp;
 use raft_store::{Epoch, View, version};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -24,6 +27,8 @@ const ENTRIES: &str = "history/entries/";
 const KEPT: u64 = 1000;
 /// The most entries in one write. The rest is summed up in one.
 const AT_ONCE: usize = 200;
+/// A shorter time without a leader is an ordinary election.
+const QUORUM_LOSS: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -153,6 +158,49 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
     }
 }
 
+/// Runs on every node until the store stops. A voter that lives through a quorum loss reports it afterwards, because the
+/// next leader may have been down at the time.
+pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
+    let mut leadership = cluster.store.leadership();
+    while leadership.wait_for(|now| now.leader.is_some()).await.is_ok()
+        && leadership.wait_for(|now| now.leader.is_none()).await.is_ok()
+    {
+        let (since, began, mut missing) = (clock::wall(), clock::millis(), BTreeSet::new());
+        let voters = cluster.store.view().members().voters.clone();
+        while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|now| now.leader.is_some()))
+            .await
+            .is_err()
+        {
+            let suspects = cluster.suspects();
+            missing
+                .extend(voters.iter().filter(|id| suspects.contains(id)).map(|id| cluster.mesh.name_of(*id)));
+        }
+        if missing.is_empty() || !voters.contains(&cluster.me()) {
+            continue;
+        }
+        let (ended, seconds) = (clock::wall(), (clock::millis() - began) / 1000);
+        let (since, missing) = (api::duration::rfc3339(since), Vec::from_iter(missing).join(", "));
+        let detail = format!("no leader for {seconds} s from {since}; this node could not reach {missing}");
+        for _ in 0..5 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let Some(view) = cluster.store.linearizable().await else { continue };
+            if view.version() >= version::MONITORING && is_unreported(&entries(&view), ended) {
+                let plan = append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
+                let _ = cluster.store.transact(plan.build(), None).await;
+            }
+        }
+    }
+}
+
+/// Whether an election ended a node's time without a leader, and no node has reported that yet. Without an election, only
+/// this node was cut off.
+fn is_unreported(entries: &[HistoryEntry], ended: Timestamp) -> bool {
+    let last = entries.iter().rfind(|entry| matches!(entry.event.as_str(), "LeaderElected" | "QuorumLost"));
+    let elected =
+        last.filter(|entry| entry.event == "LeaderElected").and_then(|entry| entry.time.parse().ok());
+    elected.is_some_and(|time| ended.duration_since(time).as_secs() < QUORUM_LOSS.as_secs().cast_signed())
+}
+
 /// Returns whether the history is current.
 async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCache<NodeState>) -> bool {
     let stored = view.get(SUMMARY.as_bytes());
@@ -192,6 +240,20 @@ mod tests {
         };
         let (leader, voters) = (voters[0].into(), voters.iter().map(|name| name.to_string()).collect());
         Summary { recorded: 1, leader, epoch, version: 5, voters, nodes: nodes.iter().map(node).collect() }
+    }
+
+    #[test]
+    fn only_a_gap_that_an_election_ended_is_reported_and_only_once() {
+        let entry = |event: &str, time: &str| HistoryEntry {
+            time: format!("2027-01-01T00:{time}Z"),
+            event: event.into(),
+            node: String::new(),
+            detail: String::new(),
+        };
+        let (ended, elected) = ("2027-01-01T00:10:00Z".parse().unwrap(), || entry("LeaderElected", "10:01"));
+        assert!(is_unreported(&[elected(), entry("NodeDied", "10:02")], ended));
+        assert!(!is_unreported(&[elected(), entry("QuorumLost", "10:02")], ended));
+        assert!(!is_unreported(&[entry("LeaderElected", "09:00")], ended));
     }
 
     #[test]

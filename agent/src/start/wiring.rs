@@ -129,6 +129,7 @@ pub(super) async fn start(
     spawn(peer_requests::dispatch(Arc::new(peers), incoming));
     serve_clients(&server, &credential, api)?;
     spawn(leader::run(keyring.clone(), pings, host.images.clone(), monitor));
+    spawn(crate::monitor::history::report_quorum_losses(cluster.clone()));
     spawn(controllers::run(cluster.clone()));
     spawn(token_secrets::run(host.objects.clone()));
     spawn(duplicate_members::run(cluster.clone()));

@@ -221,5 +221,22 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
     has("node/routes.txt", "10.42.");
     let listing = sh(&world, 1, "cd /srv && skein doctor --bundle b.tgz && tar xzOf b.tgz");
     assert!(listing.contains("\"name\": \"probed\"") && listing.contains("metrics/host1.txt: "), "{listing}");
+    assert!(listing.contains("FAULT quorum"), "{listing}");
     assert!(!listing.contains("hunter2"));
+}
+
+#[test]
+fn the_history_records_a_quorum_loss() {
+    let world = World::of(3, "no-quorum");
+    (1..3).for_each(|host| _ = world.host(host).stop_agent(Signal::SIGKILL).unwrap());
+    world.until("there is no leader", || world.status(0).is_some_and(|status| status["leader"].is_null()));
+    // Each read waits 3 seconds for a leader, so the outage is longer than an election.
+    (0..2).for_each(|_| drop(world.fails(0, &["skein", "get", "pods"])));
+    (1..3).for_each(|host| _ = world.host(host).start_agent().unwrap());
+    world.until("it is recorded", || {
+        let history = attempt(&world, 0, "skein cluster history");
+        history
+            .lines()
+            .any(|line| line.contains("QuorumLost") && line.ends_with("could not reach host2, host3"))
+    });
 }

@@ -203,7 +203,12 @@ fn many_pods_under_an_agent_leave_nothing() {
         world.until("the wave is gone", || world.get_list(0, "pods").is_empty());
     }
     until_as_before(&world, "many pods", &before);
-    assert!(Path::new(&world.host(0).data_path()).join("pods").read_dir().unwrap().next().is_none());
+    let left = Path::new(&world.host(0).data_path()).join("pods").read_dir().unwrap();
+    assert_eq!(
+        left.map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(),
+        [".deleted"],
+        "only their logs"
+    );
     println!("{count} pods came and went in {:.1} s", (testbed::clock::now() - began).as_secs_f64());
 }
 

@@ -22,7 +22,7 @@ use crate::Control;
 use crate::key::ObjectKey;
 use crate::step::{Context, Now, Step};
 use choice::{Balance, Goal};
-use moving::{Move, Progress};
+use moving::{Move, Progress, Watched};
 use settling::Settling;
 
 /// The store key of the [`RebalancingSetting`], in JSON. Upgraded clusters lack it.
@@ -53,6 +53,8 @@ pub(crate) struct Rebalancer {
     attempts: BTreeMap<String, u32>,
     /// No move starts earlier, in monotonic milliseconds.
     not_before: u64,
+    /// The move that was in progress at the last reconciliation.
+    watched: Option<Watched>,
 }
 
 impl Rebalancer {
@@ -74,10 +76,14 @@ impl Rebalancer {
             return step;
         }
         self.settling.update(cx);
-        let next = match Move::in_progress(cx) {
-            Some(current) => self.advance(cx, &current, &mut step),
-            None if cx.now.millis < self.not_before => Some(self.not_before),
-            None => self.start(cx, &mut step),
+        let next = match (Move::in_progress(cx), self.watched.take()) {
+            (Some(current), _) => self.advance(cx, &current, &mut step),
+            (None, Some(watched)) => {
+                watched.report_loss(cx, &mut step);
+                self.pause(cx, MOVE_INTERVAL_MS)
+            }
+            (None, None) if cx.now.millis < self.not_before => Some(self.not_before),
+            (None, None) => self.start(cx, &mut step),
         };
         let delay =
             next.map(|at| SignedDuration::from_millis(at.saturating_sub(cx.now.millis).cast_signed()));
@@ -89,7 +95,8 @@ impl Rebalancer {
     fn advance(&mut self, cx: &Context<'_>, current: &Move<'_>, step: &mut Step) -> Option<u64> {
         let set = current.set.object.uid();
         match current.advance(cx, step) {
-            Progress::Waiting => {}
+            Progress::Waiting => self.watched = Some(current.watch()),
+            Progress::Released => {}
             Progress::Finished => drop(self.attempts.remove(set)),
             Progress::Failed => drop(self.attempts.insert(set.into(), MAX_ATTEMPTS)),
         }

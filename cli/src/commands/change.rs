@@ -82,12 +82,28 @@ pub fn pairs(typed: &[String]) -> (Vec<String>, Vec<Pair>) {
 /// Patches an object. Returns whether it changed.
 pub async fn send(
     client: &Client,
+    target: (&Kind, &Value),
+    format: &str,
+    patch: &Value,
+) -> Result<bool, CommandError> {
+    send_to(client, target, None, format, patch).await
+}
+
+async fn send_to(
+    client: &Client,
     (kind, object): (&Kind, &Value),
+    subresource: Option<&str>,
     format: &str,
     patch: &Value,
 ) -> Result<bool, CommandError> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or("");
-    let path = resources::path(kind, text("namespace"), text("name"));
+    let mut path = resources::path(kind, text("namespace"), text("name"));
+    if let Some(subresource) = subresource {
+        if !kind.subresources.contains(&subresource) {
+            return Err(CommandError::Usage(format!("{} have no subresource '{subresource}'", kind.plural)));
+        }
+        path = format!("{path}/{subresource}");
+    }
     let media = format!("application/{format}+json");
     let answer = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
     answer.warnings.iter().for_each(|warning| output::warn(warning));
@@ -112,6 +128,9 @@ pub struct Patch {
     /// Patch type.
     #[arg(value_name = "TYPE", long = "type", value_enum, default_value = "strategic")]
     form: Form,
+    /// Patch this subresource instead, such as a node's capacity in its status.
+    #[arg(long, value_name = "NAME", value_parser = ["status"])]
+    subresource: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -143,7 +162,9 @@ impl Patch {
             Form::Json => "json-patch",
         };
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
-            let changed = send(client, (kind, &object), format, &document.value).await?;
+            let changed =
+                send_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
+                    .await?;
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
             println!("{title} patched{}", if changed { "" } else { " (no change)" });
         }

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::skein_v1::{RebalancePlan, RebalancingSetting, RebalancingStatus};
+use api::skein_v1::{RebalancePlan, RebalancingSetting, RebalancingStatus, member_state};
 use clap::Args;
 use jiff::SignedDuration;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::CommandError;
+use super::cluster::{ClusterStatus, STATUS_PATH};
 use super::durations::seconds;
+use super::error::if_allowed;
 use crate::client::{Client, ClientError, decode};
 use crate::output;
 
@@ -62,6 +64,16 @@ impl Rebalance {
             }
             if !status.requested {
                 break;
+            }
+        }
+        // A leader that fails during a move leaves no event.
+        if let Some(status) = if_allowed(fetch_patiently::<ClusterStatus>(client, STATUS_PATH).await)? {
+            let mut failed = status.members.iter().filter(|member| member.state == member_state::DEAD);
+            if let Some(member) = failed.find(|member| plan.moves.iter().any(|one| one.to == member.name)) {
+                return Err(CommandError::Incomplete(format!(
+                    "{} failed while pods were moving to it",
+                    member.name
+                )));
             }
         }
         let remaining: RebalancePlan = fetch_patiently(client, PLAN).await?;

@@ -11,6 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use raft_store::version;
 
 use super::{REVISION, Rollout, Set, status, template_without_hash};
+use crate::cache::PodRef;
 use crate::conditions::{self, Condition};
 use crate::pod::container_statuses;
 use crate::step::Step;
@@ -69,13 +70,17 @@ pub fn track(rollout: &mut Rollout<'_>) {
     }
 }
 
-/// Whether the revision that a new rollout replaces had succeeded.
+/// Whether the revision that a new rollout replaces had succeeded. While it is still observed, any doubt counts against it.
 fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
     let progressing = conditions::get(&rollout.object, "Progressing").map(|condition| condition.reason());
     let is_complete = progressing == Some(status::COMPLETE)
         || (progressing == Some(status::PAUSED)
             && previous.pod_counts.available >= rollout.replicas().max(1));
-    is_complete && !(is_observed && crash_loop(rollout, previous).is_some())
+    let is_shaky = |(_, pod, info): PodRef<'_>| {
+        info.is_active()
+            && (!info.is_ready() || container_statuses(&pod.object).any(|status| status.restart_count() > 0))
+    };
+    is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_shaky))
 }
 
 /// When the observation of a completed rollout ends.

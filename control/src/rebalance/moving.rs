@@ -28,8 +28,33 @@ pub struct Move<'a> {
 
 pub enum Progress {
     Waiting,
+    Released,
     Finished,
     Failed,
+}
+
+/// What is needed to report a move whose new pod has disappeared.
+#[derive(Debug)]
+pub struct Watched {
+    old: Uid,
+    target: String,
+}
+
+impl Watched {
+    pub fn report_loss(&self, cx: &Context<'_>, step: &mut Step) {
+        let Some((_, old)) = cx.cache.by_uid(&self.old) else { return };
+        let Some(info) = old.pod.as_ref().filter(|info| info.is_active()) else { return };
+        let set = info.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
+        let Some(owner) = set.and_then(|(_, set)| eligibility::owner(cx, set)) else { return };
+        let why = match nodes::is_unreachable(cx.cache, &self.target) {
+            true => "that node is unreachable",
+            false => "the new pod failed or was deleted",
+        };
+        let text = format!("Did not move {} from {} to {}: {why}", old.object.name(), info.node, self.target);
+        step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
+        // Events are recorded only together with a write.
+        step.put(key_of(owner), owner.kind, owner.object.clone());
+    }
 }
 
 /// Creates the new pod.
@@ -71,6 +96,10 @@ impl<'a> Move<'a> {
         cx.cache.of_kind(ReplicaSet::KIND).find_map(|(_, set)| Move::of(cx, set))
     }
 
+    pub fn watch(&self) -> Watched {
+        Watched { old: Uid::new(self.old.1.object.uid()), target: self.new.2.node.clone() }
+    }
+
     /// Finishes or cancels the move when it is time.
     pub fn advance(&self, cx: &Context<'a>, step: &mut Step) -> Progress {
         let (set, (new_key, new, info)) = (self.set, self.new);
@@ -80,7 +109,7 @@ impl<'a> Move<'a> {
         let Some(owner) = owner.filter(|_| active == Workload::of(&set.object).spec().replicas() + 1) else {
             // The Deployment has changed, or needs the new pod in place of another. Its ReplicaSet takes over.
             self.release(step);
-            return Progress::Waiting;
+            return Progress::Released;
         };
         let available_from = info.available_from(eligibility::min_ready_seconds(set));
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);

@@ -294,3 +294,15 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
         assert_eq!(plan(&fixture).moves, [], "seed {seed}");
     }
 }
+
+#[test]
+fn a_move_to_a_node_that_dies_is_reported_as_failed() {
+    let mut fixture = after_failure([deployment("web", 3)]);
+    put(&mut fixture, REQUEST, json!({}));
+    fixture.advance(2);
+    fixture.kill_node("c");
+    fixture.advance(5);
+    let failures: Vec<_> = fixture.events.iter().filter(|(reason, _)| reason == "RebalanceFailed").collect();
+    assert!(failures.len() == 1 && failures[0].1.ends_with("to c: that node is unreachable"), "{failures:?}");
+    assert!(fixture.view().get(REQUEST.as_bytes()).is_none());
+}

@@ -149,3 +149,14 @@ fn a_new_revision_cancels_a_pending_rollback() {
     fixture.advance(200);
     assert_eq!((image(&fixture).as_str(), reasons(&fixture).len()), ("fixed", 0));
 }
+
+#[test]
+fn a_revision_that_is_replaced_after_its_first_crash_is_no_target() {
+    let mut fixture = running("RollingUpdate");
+    deploy(&mut fixture, "bad", true);
+    fixture.converge();
+    crash(&mut fixture, "bad", 1);
+    deploy(&mut fixture, "worse", true);
+    fixture.advance(40);
+    assert_eq!(image(&fixture), "nginx:1");
+}

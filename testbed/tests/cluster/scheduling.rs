@@ -51,9 +51,11 @@ fn extended_resources_survive_an_agent_restart(world: &World, host: usize) {
         world.get(host, "node", world.host(index).name())["status"]["allocatable"][SLOT].clone()
     };
     let advertise = |index: usize, amount: Value| {
-        let path = format!("/api/v1/nodes/{}/status", world.host(index).name());
-        let capacity = json!({SLOT: amount, "pods": "1"});
-        world.api(host).merge(&path, &json!({"status": {"capacity": capacity}})).unwrap();
+        let patch = json!({"status": {"capacity": {SLOT: amount, "pods": "1"}}}).to_string();
+        world.run(
+            host,
+            &["skein", "patch", "node", world.host(index).name(), "--subresource=status", "-p", &patch],
+        );
         world.until("the resource is allocatable", || slots(index) == amount);
     };
     advertise(host, json!("5"));

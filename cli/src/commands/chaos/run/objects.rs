@@ -162,7 +162,7 @@ impl Objects {
         let wanted =
             resources::path(resources::kind(kind).map_err(|error| error.to_string())?, namespace, name);
         self.all().find(|object| path(object) == wanted).map(title).ok_or_else(|| {
-            format!("this run has not created {workload}, so it must not change it: run 'skein rollout restart' while a scenario without this step probes")
+            format!("this run has not created {workload} in namespace {namespace}, so it must not change it: add '-n NAMESPACE', or run 'skein rollout restart' while a scenario without this step probes")
         })
     }
 

@@ -106,7 +106,9 @@ impl Facts {
     /// Why a drill must not hit this machine.
     pub fn own_node_is_needed(&self) -> String {
         let remedy = match self.has_socket {
-            true => "remove the probes inside the cluster and the steps that overlap this drill",
+            true => {
+                "choose another target. On this machine, it can have no probes inside the cluster and no other step during its drill"
+            }
             false => "run it as root without a kubeconfig",
         };
         format!(

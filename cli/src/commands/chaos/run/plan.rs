@@ -385,7 +385,7 @@ fn check_command(words: &[String]) -> Result<(), String> {
     let command = parser::reorder(arguments(), &help::command()).1.join(" ") + " ";
     if !COMMANDS.iter().any(|allowed| command.starts_with(&format!("{allowed} "))) {
         return Err(format!(
-            "this command could change the cluster for good: run it yourself beforehand, put the objects in a manifest, or use one of {}",
+            "this command could change the cluster permanently: run it yourself beforehand, put the objects in a manifest, or use one of {}",
             COMMANDS.join(", ")
         ));
     }

@@ -5,11 +5,14 @@
 
 pub(crate) mod admission;
 mod budget;
+mod change;
+mod create;
 pub(crate) mod delete;
 pub(crate) mod guards;
 pub(crate) mod holds;
 pub(crate) mod image_records;
 pub(crate) mod list;
+pub(crate) mod model;
 pub(crate) mod namespace;
 pub(crate) mod network;
 mod pod;
@@ -22,20 +25,16 @@ pub(crate) mod token_secrets;
 
 use std::sync::Arc;
 
-use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
-use api::patch::PatchFormat;
-use api::{Object, decode, defaults, idle, keys, patch, validate};
+use api::{Object, keys};
 use raft_store::{Revision, View};
-use serde_json::json;
 
 use crate::access::Caller;
-use crate::clock;
 use crate::keyring::data_keys::KeyAccess;
 use crate::store::{Store, TransactError};
-use guards::{Repositories, Write};
-use rules::Rules;
+use guards::Repositories;
+pub(crate) use model::decoded;
 
 /// How recent a read must be (the request's `resourceVersion`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,266 +145,6 @@ impl Objects {
         let view = self.view(freshness).await?;
         let entry = view.get(target.key().as_bytes()).ok_or_else(|| target.not_found())?;
         self.opener(target.kind).await?.read(entry)
-    }
-
-    pub async fn create(
-        &self,
-        kind: &'static Kind,
-        namespace: &str,
-        body: Document,
-        options: WriteOptions,
-    ) -> Result<Written, ApiError> {
-        let (mut object, mut warnings) = decoded(kind, body, options.field_validation)?;
-        warnings.extend(idle::of_new(kind, &object.0));
-        warnings.extend((Rules::of(kind).warnings)(&object, namespace, &self.store.view()));
-        check_identity(kind, namespace, None, &object)?;
-        // If both are set, the name takes precedence.
-        let prefix = if object.name().is_empty() { object.text("/metadata/generateName") } else { "" };
-        let generated = prefix.to_string();
-        let opener = self.opener(kind).await?;
-        for attempt in 0..MAX_ATTEMPTS {
-            if object.name().is_empty() && !generated.is_empty() {
-                object
-                    .set(&["metadata", "name"], json!(api::names::generate(&generated, clock::random_u64())));
-            }
-            let view = self.view_with_namespace(kind, namespace).await?;
-            let mut new = object.clone();
-            admission::prepare_create(kind, namespace, &mut new, clock::wall(), &clock::uuid());
-            defaults::apply(kind.type_name, &mut new.0);
-            let extra = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
-                Err(_) if attempt == 0 => {
-                    // What is allocated in the local view may have been released since.
-                    self.view(Freshness::Linearizable).await?;
-                    continue;
-                }
-                allocated => allocated?,
-            };
-            validate::create(kind, &new)?;
-            self.caller.iter().for_each(|caller| caller.notes().created = Some(new.name().into()));
-            let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
-            let extra = match self.guard(write, extra).await {
-                // A rejection must not rest on a stale view.
-                Err(_) if attempt == 0 => {
-                    self.view(Freshness::Linearizable).await?;
-                    continue;
-                }
-                checked => checked?,
-            };
-            if options.dry_run {
-                return Ok(Written { object: new.with_resource_version(view.revision().0), warnings });
-            }
-            let key = keys::object(kind, namespace, new.name());
-            let mut plan = extra.expect_absent(&key).put(&key, opener.seal(&new));
-            if kind.namespaced {
-                // Fails if the namespace has changed, because a terminating one accepts no new objects.
-                let key = keys::object(namespace::kind(), "", namespace);
-                let seen = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
-                plan = plan.expect_revision(&key, seen);
-            }
-            match self.store.transact(plan.build(), None).await {
-                Ok(revision) => {
-                    return Ok(Written { object: new.with_resource_version(revision.0), warnings });
-                }
-                Err(TransactError::CompareFailed { key: failed, .. })
-                    if failed.0.as_ref() == key.as_bytes() =>
-                {
-                    if generated.is_empty() {
-                        return Err(ApiError::AlreadyExists {
-                            resource: kind.resource(),
-                            name: new.name().into(),
-                        });
-                    }
-                    object.metadata_mut().remove("name");
-                }
-                // The namespace is gone, or an address was allocated concurrently. Retry with a newer view.
-                Err(TransactError::CompareFailed { .. }) => {
-                    // Random backoff spreads out competing writers.
-                    tokio::time::sleep(std::time::Duration::from_millis(
-                        clock::random_u64() % (16 << attempt),
-                    ))
-                    .await;
-                    self.view(Freshness::Linearizable).await?;
-                }
-                Err(error) => return Err(write_error(error)),
-            }
-        }
-        Err(ApiError::Unavailable(
-            "the write conflicted with other writes eight times in a row; try again".into(),
-        ))
-    }
-
-    /// A view in which objects can be created in the namespace. The local view may lag behind another node's.
-    async fn view_with_namespace(&self, kind: &Kind, namespace: &str) -> Result<View, ApiError> {
-        let local = self.store.view();
-        if !kind.namespaced || namespace::check_open(&local, namespace, kind).is_ok() {
-            return Ok(local);
-        }
-        let newest = self.view(Freshness::Linearizable).await?;
-        namespace::check_open(&newest, namespace, kind).map(|()| newest)
-    }
-
-    /// PUT: replaces the object, or its status. A `resourceVersion` in the body must be the current one.
-    pub async fn update(
-        &self,
-        target: Target<'_>,
-        body: Document,
-        options: WriteOptions,
-    ) -> Result<Written, ApiError> {
-        let (object, mut warnings) = decoded(target.kind, body, options.field_validation)?;
-        if options.part == Part::Main {
-            warnings.extend(idle::warnings(target.kind.type_name, &object.0));
-            warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
-        }
-        check_identity(target.kind, target.namespace, Some(target.name), &object)?;
-        let written = self.change(target, options, |_| Ok(object.clone())).await?;
-        Ok(Written { object: written, warnings })
-    }
-
-    pub async fn patch(
-        &self,
-        target: Target<'_>,
-        format: PatchFormat,
-        patch: &Document,
-        options: WriteOptions,
-    ) -> Result<Written, ApiError> {
-        let mut warnings = Vec::new();
-        let object = self
-            .change(target, options, |current| {
-                let mut document = Document { value: current.0.clone(), repeated: patch.repeated.clone() };
-                patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
-                let (object, found) = decoded(target.kind, document, options.field_validation)?;
-                warnings = found;
-                check_identity(target.kind, target.namespace, Some(target.name), &object)?;
-                Ok(object)
-            })
-            .await?;
-        warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
-        // Warns about the fields in the patch, not those that were already set.
-        warnings.extend(idle::warnings(target.kind.type_name, &patch.value));
-        Ok(Written { object, warnings })
-    }
-
-    /// Reads the object, computes the new one with `make`, then admits, validates and writes it. Retries
-    /// after a conflict, unless the new object requires a specific revision.
-    pub async fn change(
-        &self,
-        target: Target<'_>,
-        options: WriteOptions,
-        mut make: impl FnMut(&Object) -> Result<Object, ApiError>,
-    ) -> Result<Object, ApiError> {
-        let rules = Rules::of(target.kind);
-        let opener = self.opener(target.kind).await?;
-        for attempt in 0..MAX_ATTEMPTS {
-            let view =
-                if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
-            let Some(entry) = view.get(target.key().as_bytes()) else {
-                if attempt == 0 {
-                    continue;
-                }
-                return Err(target.not_found());
-            };
-            let old = opener.read(entry)?;
-            // A rejection must not rest on a stale view: a patch's test or a rule may pass on the newest state.
-            let requested = match make(&old) {
-                Err(_) if attempt == 0 => continue,
-                made => made?,
-            };
-            if let Some(wanted) = requested.resource_version()
-                && old.resource_version() != Some(wanted)
-            {
-                if attempt == 0 {
-                    continue;
-                }
-                return Err(target.conflict());
-            }
-            // The client read an earlier object of this name, which has been deleted.
-            if !requested.uid().is_empty() && requested.uid() != old.uid() {
-                if attempt == 0 {
-                    continue;
-                }
-                let why = format!(
-                    "the object's uid is {}, not {}: it was deleted and recreated",
-                    old.uid(),
-                    requested.uid()
-                );
-                return Err(target.conflict_because(&why));
-            }
-            let mut new = requested;
-            admission::prepare_update(target.kind, options.part, &old, &mut new);
-            let admitted = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64)
-                .and_then(|extra| validate::update(target.kind, &old, &new).map(|()| extra));
-            let write =
-                Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
-            let admitted = async { self.guard(write, admitted?).await }.await;
-            let extra = match admitted {
-                Err(_) if attempt == 0 => continue,
-                admitted => admitted?,
-            };
-            let new = new.without_resource_version();
-            let same = new == old.clone().without_resource_version();
-            // A no-op must not be reported from a view that may lag behind an acknowledged write.
-            if same && attempt == 0 && !options.dry_run {
-                continue;
-            }
-            if same || options.dry_run {
-                return Ok(new.with_resource_version(entry.mod_revision().0));
-            }
-            let finished =
-                new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
-            let plan = extra.expect_revision(&target.key(), entry.mod_revision().0);
-            let plan = if finished {
-                delete::release(target, &new, plan)
-            } else {
-                plan.put(&target.key(), opener.seal(&new))
-            };
-            match self.store.transact(plan.build(), None).await {
-                Ok(revision) => return Ok(new.with_resource_version(revision.0)),
-                Err(TransactError::CompareFailed { .. }) => {}
-                Err(error) => return Err(write_error(error)),
-            }
-        }
-        Err(target.conflict_because("the write conflicted with other writes eight times in a row; try again"))
-    }
-}
-
-/// Decodes a body strictly, treating unknown and duplicate fields according to `validation`.
-pub(crate) fn decoded(
-    kind: &Kind,
-    document: Document,
-    validation: FieldValidation,
-) -> Result<(Object, Vec<String>), ApiError> {
-    let Document { value: mut body, repeated } = document;
-    if !body.is_object() {
-        return Err(ApiError::BadRequest("the body must be a JSON object".into()));
-    }
-    let (version, name) = (body["apiVersion"].as_str().unwrap_or(""), body["kind"].as_str().unwrap_or(""));
-    if (!version.is_empty() && version != kind.api_version()) || (!name.is_empty() && name != kind.kind) {
-        return Err(ApiError::BadRequest(format!(
-            "{name} in version \"{version}\" cannot be handled as a {}: this path accepts {} {}",
-            kind.kind,
-            kind.api_version(),
-            kind.kind
-        )));
-    }
-    body["apiVersion"] = json!(kind.api_version());
-    body["kind"] = json!(kind.kind);
-    let found = decode::decode(kind.type_name, &mut body);
-    let subject =
-        || format!("{} in version \"{}\" cannot be handled as a {}", kind.kind, kind.version, kind.kind);
-    if !found.mistyped.is_empty() {
-        return Err(ApiError::BadRequest(format!("{}: {}", subject(), found.mistyped.join(", "))));
-    }
-    let mut problems: Vec<String> =
-        repeated.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
-    problems.extend(found.unknown_messages());
-    match validation {
-        FieldValidation::Strict if !problems.is_empty() => Err(ApiError::BadRequest(format!(
-            "{}: strict decoding error: {}",
-            subject(),
-            problems.join(", ")
-        ))),
-        FieldValidation::Warn => Ok((Object(body), problems)),
-        _ => Ok((Object(body), Vec::new())),
     }
 }
 

@@ -4,6 +4,7 @@
 //! A new kind needs a row in `rows`, its types in `api/schema`, and a controller, but never a special case in
 //! the API server.
 
+pub mod custom;
 mod registry;
 mod rows;
 

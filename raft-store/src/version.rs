@@ -38,6 +38,8 @@ pub const ACCESS_CONTROL: Version = Version(5);
 pub const MONITORING: Version = Version(5);
 /// Added rebalancing, preemption, automatic rollback and drills.
 pub const HEALING: Version = Version(5);
+/// Added managed fields, custom resources, admission webhooks, quotas and more built-in kinds.
+pub const EXTENSIONS: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

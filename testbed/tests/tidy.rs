@@ -17,19 +17,21 @@ use std::process::Command;
 /// Who may use whom among our crates. `testbed` sees all.
 const ARROWS: &[(&str, &[&str])] = &[
     ("api", &[]),
+    ("custom", &["api"]),
     ("raft-store", &[]),
     ("netfabric", &["api"]),
     ("ingress", &["api"]),
     ("images", &["api"]),
     ("runtime", &["images"]),
     ("control", &["api", "raft-store"]),
-    ("agent", &["api", "raft-store", "netfabric", "ingress", "images", "runtime", "control"]),
+    ("agent", &["api", "custom", "raft-store", "netfabric", "ingress", "images", "runtime", "control"]),
     ("scenario", &["api"]),
     ("cli", &["api", "agent", "runtime", "scenario"]),
     (
         "testbed",
         &[
             "api",
+            "custom",
             "raft-store",
             "netfabric",
             "ingress",

@@ -4,11 +4,12 @@
 //! Rules for specific kinds are in [`super::rules`].
 
 use api::kinds::Kind;
-use api::{Object, defaults, duration};
+use api::{Object, duration};
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::Part;
+use super::model::Model;
 use super::rules::Rules;
 
 /// Sets the server-managed fields of a new object.
@@ -37,7 +38,8 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
 }
 
 /// Restores the fields that a client may not change, applies the part that it may, and updates the generation.
-pub fn prepare_update(kind: &Kind, part: Part, old: &Object, new: &mut Object) {
+pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object) {
+    let kind = model.kind;
     if part == Part::Status {
         let status = new.0.get("status").cloned();
         let mut kept = old.clone();
@@ -54,7 +56,7 @@ pub fn prepare_update(kind: &Kind, part: Part, old: &Object, new: &mut Object) {
         let added = new.0["spec"]["ephemeralContainers"].take();
         *new = old.clone();
         new.0["spec"]["ephemeralContainers"] = added;
-        defaults::apply(kind.type_name, &mut new.0);
+        model.default(new);
         return;
     }
     if kind.has_status() {
@@ -83,7 +85,7 @@ pub fn prepare_update(kind: &Kind, part: Part, old: &Object, new: &mut Object) {
     new.metadata_mut().remove("managedFields");
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
-    defaults::apply(kind.type_name, &mut new.0);
+    model.default(new);
     if kind.counts_generation && old.0.get("spec") != new.0.get("spec") {
         new.set(&["metadata", "generation"], json!(old.generation() + 1));
     }
@@ -98,10 +100,10 @@ mod tests {
         let kind = Kind::by_name("Deployment").unwrap();
         let with = |strategy| Object(json!({"metadata": {"generation": 1}, "spec": {"strategy": strategy}}));
         let mut old = with(json!({"rollingUpdate": {"maxSurge": 1}}));
-        defaults::apply(kind.type_name, &mut old.0);
+        Model::builtin(kind).default(&mut old);
         for (surge, generation) in [(1, 1), (2, 2)] {
             let mut new = with(json!({"rollingUpdate": {"maxSurge": surge}}));
-            prepare_update(kind, Part::Main, &old, &mut new);
+            prepare_update(&Model::builtin(kind), Part::Main, &old, &mut new);
             assert_eq!((new.generation(), new == old), (generation, surge == 1));
         }
     }

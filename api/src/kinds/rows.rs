@@ -10,7 +10,7 @@ use crate::{tables, validate};
 pub use metrics::METRICS;
 pub use reviews::{REVIEWS, TOKEN_REQUEST};
 
-const BASE: Kind = Kind {
+pub(super) const BASE: Kind = Kind {
     group: "",
     version: "v1",
     kind: "",

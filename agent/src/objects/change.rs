@@ -1,0 +1,143 @@
+//! Updates and patches an object, retrying after conflicts.
+
+use api::document::Document;
+use api::errors::ApiError;
+use api::patch::PatchFormat;
+use api::{Object, idle, patch};
+
+use super::guards::Write;
+use super::rules::Rules;
+use super::{Freshness, MAX_ATTEMPTS, Objects, Part, Target, WriteOptions, Written};
+use super::{admission, check_identity, delete, write_error};
+use crate::clock;
+use crate::store::TransactError;
+
+impl Objects {
+    /// PUT: replaces the object, or its status. A `resourceVersion` in the body must be the current one.
+    pub async fn update(
+        &self,
+        target: Target<'_>,
+        body: Document,
+        options: WriteOptions,
+    ) -> Result<Written, ApiError> {
+        let model = self.model(target.kind).await?;
+        let (object, mut warnings) = model.decode(body, options.field_validation)?;
+        if options.part == Part::Main {
+            warnings.extend(idle::warnings(target.kind.type_name, &object.0));
+            warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
+        }
+        check_identity(target.kind, target.namespace, Some(target.name), &object)?;
+        let written = self.change(target, options, |_| Ok(object.clone())).await?;
+        Ok(Written { object: written, warnings })
+    }
+
+    pub async fn patch(
+        &self,
+        target: Target<'_>,
+        format: PatchFormat,
+        patch: &Document,
+        options: WriteOptions,
+    ) -> Result<Written, ApiError> {
+        let model = self.model(target.kind).await?;
+        let mut warnings = Vec::new();
+        let object = self
+            .change(target, options, |current| {
+                let mut document = Document { value: current.0.clone(), repeated: patch.repeated.clone() };
+                patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
+                let (object, found) = model.decode(document, options.field_validation)?;
+                warnings = found;
+                check_identity(target.kind, target.namespace, Some(target.name), &object)?;
+                Ok(object)
+            })
+            .await?;
+        warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
+        // Warns about the fields in the patch, not those that were already set.
+        warnings.extend(idle::warnings(target.kind.type_name, &patch.value));
+        Ok(Written { object, warnings })
+    }
+
+    /// Reads the object, computes the new one with `make`, then admits, validates and writes it. Retries
+    /// after a conflict, unless the new object requires a specific revision.
+    pub async fn change(
+        &self,
+        target: Target<'_>,
+        options: WriteOptions,
+        mut make: impl FnMut(&Object) -> Result<Object, ApiError>,
+    ) -> Result<Object, ApiError> {
+        let (model, rules) = (self.model(target.kind).await?, Rules::of(target.kind));
+        let opener = self.opener(target.kind).await?;
+        for attempt in 0..MAX_ATTEMPTS {
+            let view =
+                if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
+            let Some(entry) = view.get(target.key().as_bytes()) else {
+                if attempt == 0 {
+                    continue;
+                }
+                return Err(target.not_found());
+            };
+            let old = opener.read(entry)?;
+            // A rejection must not rest on a stale view: a patch's test or a rule may pass on the newest state.
+            let requested = match make(&old) {
+                Err(_) if attempt == 0 => continue,
+                made => made?,
+            };
+            if let Some(wanted) = requested.resource_version()
+                && old.resource_version() != Some(wanted)
+            {
+                if attempt == 0 {
+                    continue;
+                }
+                return Err(target.conflict());
+            }
+            // The client read an earlier object of this name, which has been deleted.
+            if !requested.uid().is_empty() && requested.uid() != old.uid() {
+                if attempt == 0 {
+                    continue;
+                }
+                let why = format!(
+                    "the object's uid is {}, not {}: it was deleted and recreated",
+                    old.uid(),
+                    requested.uid()
+                );
+                return Err(target.conflict_because(&why));
+            }
+            let mut new = requested;
+            admission::prepare_update(&model, options.part, &old, &mut new);
+            let allocated = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
+            let write =
+                Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
+            let admitted = async {
+                let extra = allocated?;
+                model.validate(Some(&old), &new, options.part).await?;
+                self.guard(write, extra).await
+            };
+            let extra = match admitted.await {
+                Err(_) if attempt == 0 => continue,
+                admitted => admitted?,
+            };
+            let new = new.without_resource_version();
+            let same = new == old.clone().without_resource_version();
+            // A no-op must not be reported from a view that may lag behind an acknowledged write.
+            if same && attempt == 0 && !options.dry_run {
+                continue;
+            }
+            if same || options.dry_run {
+                return Ok(new.with_resource_version(entry.mod_revision().0));
+            }
+            let finished =
+                new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
+            let plan = extra.expect_revision(&target.key(), entry.mod_revision().0);
+            let plan = if finished {
+                delete::release(target, &new, plan)
+            } else {
+                plan.put(&target.key(), opener.seal(&new))
+            };
+            match self.store.transact(plan.build(), None).await {
+                Ok(revision) => return Ok(new.with_resource_version(revision.0)),
+                Err(TransactError::CompareFailed { .. }) => {}
+                Err(error) => return Err(write_error(error)),
+            }
+        }
+        Err(target.conflict_because("the write conflicted with other writes eight times in a row; try again"))
+    }
+}

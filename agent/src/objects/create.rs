@@ -1,0 +1,114 @@
+//! Creates an object: admits, validates and stores it.
+
+use api::document::Document;
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::{idle, keys};
+use raft_store::View;
+use serde_json::json;
+
+use super::guards::Write;
+use super::rules::Rules;
+use super::{Freshness, MAX_ATTEMPTS, Objects, Part, WriteOptions, Written};
+use super::{admission, check_identity, namespace, write_error};
+use crate::clock;
+use crate::store::TransactError;
+
+impl Objects {
+    pub async fn create(
+        &self,
+        kind: &'static Kind,
+        namespace: &str,
+        body: Document,
+        options: WriteOptions,
+    ) -> Result<Written, ApiError> {
+        let model = self.model(kind).await?;
+        let (mut object, mut warnings) = model.decode(body, options.field_validation)?;
+        warnings.extend(idle::of_new(kind, &object.0));
+        warnings.extend((Rules::of(kind).warnings)(&object, namespace, &self.store.view()));
+        check_identity(kind, namespace, None, &object)?;
+        // If both are set, the name takes precedence.
+        let prefix = if object.name().is_empty() { object.text("/metadata/generateName") } else { "" };
+        let generated = prefix.to_string();
+        let opener = self.opener(kind).await?;
+        for attempt in 0..MAX_ATTEMPTS {
+            if object.name().is_empty() && !generated.is_empty() {
+                object
+                    .set(&["metadata", "name"], json!(api::names::generate(&generated, clock::random_u64())));
+            }
+            let view = self.view_with_namespace(kind, namespace).await?;
+            let mut new = object.clone();
+            admission::prepare_create(kind, namespace, &mut new, clock::wall(), &clock::uuid());
+            model.default(&mut new);
+            let extra = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
+                Err(_) if attempt == 0 => {
+                    // What is allocated in the local view may have been released since.
+                    self.view(Freshness::Linearizable).await?;
+                    continue;
+                }
+                allocated => allocated?,
+            };
+            model.validate(None, &new, Part::Main).await?;
+            self.caller.iter().for_each(|caller| caller.notes().created = Some(new.name().into()));
+            let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
+            let extra = match self.guard(write, extra).await {
+                // A rejection must not rest on a stale view.
+                Err(_) if attempt == 0 => {
+                    self.view(Freshness::Linearizable).await?;
+                    continue;
+                }
+                checked => checked?,
+            };
+            if options.dry_run {
+                return Ok(Written { object: new.with_resource_version(view.revision().0), warnings });
+            }
+            let key = keys::object(kind, namespace, new.name());
+            let mut plan = extra.expect_absent(&key).put(&key, opener.seal(&new));
+            if kind.namespaced {
+                // Fails if the namespace has changed, because a terminating one accepts no new objects.
+                let key = keys::object(namespace::kind(), "", namespace);
+                let seen = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
+                plan = plan.expect_revision(&key, seen);
+            }
+            match self.store.transact(plan.build(), None).await {
+                Ok(revision) => {
+                    return Ok(Written { object: new.with_resource_version(revision.0), warnings });
+                }
+                Err(TransactError::CompareFailed { key: failed, .. })
+                    if failed.0.as_ref() == key.as_bytes() =>
+                {
+                    if generated.is_empty() {
+                        return Err(ApiError::AlreadyExists {
+                            resource: kind.resource(),
+                            name: new.name().into(),
+                        });
+                    }
+                    object.metadata_mut().remove("name");
+                }
+                // The namespace is gone, or an address was allocated concurrently. Retry with a newer view.
+                Err(TransactError::CompareFailed { .. }) => {
+                    // Random backoff spreads out competing writers.
+                    tokio::time::sleep(std::time::Duration::from_millis(
+                        clock::random_u64() % (16 << attempt),
+                    ))
+                    .await;
+                    self.view(Freshness::Linearizable).await?;
+                }
+                Err(error) => return Err(write_error(error)),
+            }
+        }
+        Err(ApiError::Unavailable(
+            "the write conflicted with other writes eight times in a row; try again".into(),
+        ))
+    }
+
+    /// A view in which objects can be created in the namespace. The local view may lag behind another node's.
+    async fn view_with_namespace(&self, kind: &Kind, namespace: &str) -> Result<View, ApiError> {
+        let local = self.store.view();
+        if !kind.namespaced || namespace::check_open(&local, namespace, kind).is_ok() {
+            return Ok(local);
+        }
+        let newest = self.view(Freshness::Linearizable).await?;
+        namespace::check_open(&newest, namespace, kind).map(|()| newest)
+    }
+}

@@ -1,0 +1,3 @@
+//! Custom resources: the schemas and validation rules of their definitions.
+//!
+//! The crate does no I/O.

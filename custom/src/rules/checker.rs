@@ -1,0 +1,268 @@
+//! Checks the types of an expression against a schema, and estimates its cost in the units of Kubernetes.
+//!
+//! Where Kubernetes gives up on a size, it counts as zero here. The estimate may thus be too low, and the limit at run
+//! time covers that. It must never be too high, or a definition that works elsewhere would be refused.
+
+use super::function::Cost;
+use super::library;
+use super::syntax::{Access, Expr, Fold, Loop, Operator, Program, Select};
+use super::types::{Sizes, Ty};
+use crate::schema::formats;
+use crate::schema::node::Node;
+use crate::schema::path::shorten;
+
+/// Returns the estimated cost of one evaluation.
+pub fn check(
+    program: &Program,
+    node: &Node,
+    optional_old: bool,
+    result: &Ty,
+    sizes: &Sizes,
+) -> Result<u64, String> {
+    let own = sizes.type_of(node).ok_or("a field without a type cannot have rules")?;
+    let old = if optional_old { own.clone().optional() } else { own.clone() };
+    let (ty, cost) = Checker { variables: vec![own, old], sizes }.check(&program.root)?;
+    if ty.to_string() != result.to_string() {
+        return Err(format!("it must evaluate to {result}, not {ty}"));
+    }
+    Ok(cost)
+}
+
+type Checked<'a> = Result<(Ty<'a>, u64), String>;
+
+struct Checker<'a, 'b> {
+    variables: Vec<Ty<'a>>,
+    sizes: &'b Sizes,
+}
+
+fn sum<const N: usize>(costs: [u64; N]) -> u64 {
+    costs.into_iter().fold(0, u64::saturating_add)
+}
+
+/// The cost of reading `size` characters.
+fn scan(size: u64) -> u64 {
+    size.div_ceil(10)
+}
+
+fn no_overload(name: &str, types: &[Ty]) -> String {
+    let types: Vec<String> = types.iter().take(8).map(Ty::to_string).collect();
+    format!("found no matching overload for '{name}' applied to ({})", shorten(&types.join(", ")))
+}
+
+/// The value of an optional, or the type itself.
+fn unwrapped<'a>(ty: &Ty<'a>) -> (Ty<'a>, bool) {
+    match ty {
+        Ty::Optional(value) => ((**value).clone(), true),
+        _ => (ty.clone(), false),
+    }
+}
+
+impl<'a> Checker<'a, '_> {
+    fn check(&mut self, expr: &Expr) -> Checked<'a> {
+        Ok(match expr {
+            Expr::Null => (Ty::Null, 0),
+            Expr::Bool(_) => (Ty::Bool, 0),
+            Expr::Int(_) => (Ty::Int, 0),
+            Expr::Uint(_) => (Ty::Uint, 0),
+            Expr::Double(_) => (Ty::Double, 0),
+            Expr::String(text) => (Ty::String(text.chars().count() as u64), 0),
+            Expr::Pattern(pattern) => (Ty::String(pattern.source().chars().count() as u64), 0),
+            Expr::Bytes(bytes) => (Ty::Bytes(bytes.len() as u64), 0),
+            Expr::Type(_) => (Ty::Named("type"), 1),
+            Expr::Variable(slot) => (self.variables.get(*slot).cloned().unwrap_or(Ty::DYN), 1),
+            Expr::Select(select) => self.select(select)?,
+            Expr::List(items) => {
+                let (item, cost) = self.common(items.iter().map(|(item, optional)| (item, *optional)))?;
+                (Ty::list(item, items.len() as u64), sum([cost, 10]))
+            }
+            Expr::Map(entries) => {
+                let (key, keys) = self.common(entries.iter().map(|(key, ..)| (key, false)))?;
+                let (value, values) =
+                    self.common(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
+                (Ty::map(key, value, entries.len() as u64), sum([keys, values, 30]))
+            }
+            Expr::Not(operand) => (Ty::Bool, sum([self.condition(operand)?, 1])),
+            Expr::Negate(operand) => match self.check(operand)? {
+                (ty @ (Ty::Int | Ty::Double | Ty::Dyn(_)), cost) => (ty, sum([cost, 1])),
+                (ty, _) => return Err(no_overload("-", &[ty])),
+            },
+            Expr::Binary(operator, operands) => {
+                let ((left, first), (right, second)) = (self.check(&operands[0])?, self.check(&operands[1])?);
+                let result = binary(*operator, &left, &right);
+                let (ty, cost) = result.ok_or_else(|| no_overload(&operator.symbol(), &[left, right]))?;
+                (ty, sum([first, second, cost]))
+            }
+            Expr::Conditional(parts) => {
+                let test = self.condition(&parts[0])?;
+                let ((yes, first), (no, second)) = (self.check(&parts[1])?, self.check(&parts[2])?);
+                (yes.join(&no).ok_or_else(|| no_overload("?:", &[yes, no]))?, sum([test, first.max(second)]))
+            }
+            Expr::Call { name, is_method, args } => self.call(name, *is_method, args)?,
+            Expr::Loop(looped) => self.repeat(looped)?,
+        })
+    }
+
+    fn condition(&mut self, expr: &Expr) -> Result<u64, String> {
+        let (ty, cost) = self.check(expr)?;
+        if ty.fits(&Ty::Bool) { Ok(cost) } else { Err(format!("expected bool, found {ty}")) }
+    }
+
+    /// The type of the items of a literal, and their total cost.
+    fn common<'e>(&mut self, items: impl Iterator<Item = (&'e Expr, bool)>) -> Checked<'a> {
+        let (mut common, mut total) = (None::<Ty>, 0);
+        for (item, is_optional) in items {
+            let (ty, cost) = self.check(item)?;
+            let ty = if is_optional { unwrapped(&ty).0 } else { ty };
+            common = Some(common.map_or(Some(ty.clone()), |common| common.join(&ty)).unwrap_or(Ty::DYN));
+            total = sum([total, cost]);
+        }
+        Ok((common.unwrap_or(Ty::DYN), total))
+    }
+
+    fn select(&mut self, select: &Select) -> Checked<'a> {
+        let (operand, cost) = self.check(&select.operand)?;
+        let (operand, was_optional) = unwrapped(&operand);
+        let ty = match &operand {
+            Ty::Object(node) => {
+                let field = node.rule_field(&select.field).and_then(|field| self.sizes.type_of(field));
+                field.ok_or_else(|| format!("undefined field '{}'", shorten(&select.key)))?
+            }
+            Ty::Map(_, value, _) => (**value).clone(),
+            Ty::Dyn(_) => Ty::DYN,
+            other => return Err(format!("a value of type {other} has no field '{}'", shorten(&select.key))),
+        };
+        let own = u64::from(!operand.is_dyn() && !was_optional);
+        Ok(match select.access {
+            Access::Presence => (Ty::Bool, cost),
+            Access::Value if !was_optional => (ty, sum([cost, own])),
+            _ => (ty.optional(), sum([cost, own])),
+        })
+    }
+
+    fn call(&mut self, name: &str, is_method: bool, args: &[Expr]) -> Checked<'a> {
+        let mut overloads = library::named(name).iter().peekable();
+        if overloads.peek().is_none() {
+            return Err(format!("the function '{}' is not supported", shorten(name)));
+        }
+        match (name, args) {
+            ("duration", [Expr::String(text)]) if formats::go_duration(text).is_none() => {
+                return Err(format!("invalid duration '{}'", shorten(text)));
+            }
+            ("timestamp", [Expr::String(text)]) if formats::date_time(text).is_none() => {
+                return Err(format!("invalid timestamp '{}'", shorten(text)));
+            }
+            _ => {}
+        }
+        let checked = args.iter().map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
+        let (types, costs): (Vec<Ty>, Vec<u64>) = checked.into_iter().unzip();
+        let found = overloads.find_map(|function| Some((function.result(is_method, &types)?, function.cost)));
+        let (ty, cost) = found.ok_or_else(|| no_overload(name, &types))?;
+        let size = |index: usize| types.get(index).map_or(0, Ty::size);
+        let (ty, own) = match cost {
+            Cost::Fixed | Cost::Reads => (ty, 1),
+            Cost::Affix => (ty, scan(size(1))),
+            Cost::Scan => (ty.with_size(size(0)), scan(size(0))),
+            Cost::Split if args.len() == 2 => (ty.with_size(size(0)), scan(size(0).saturating_mul(2))),
+            Cost::Split => (ty, scan(size(0).saturating_mul(2))),
+            Cost::Search => (ty, scan(size(0)).saturating_mul(scan(size(1)))),
+            Cost::Regex => (ty, scan(sum([size(0), 1])).saturating_mul(size(1).div_ceil(4))),
+            Cost::Items => {
+                let item = if let Some(Ty::List(item, _)) = types.first() { scan(item.size()) } else { 0 };
+                (ty, size(0).saturating_mul(sum([item, 1])))
+            }
+            Cost::Pairs => (ty, size(0).saturating_mul(size(types.len().saturating_sub(1)))),
+        };
+        Ok((ty, costs.into_iter().fold(own, u64::saturating_add)))
+    }
+
+    fn repeat(&mut self, looped: &Loop) -> Checked<'a> {
+        let (range, range_cost) = self.check(&looped.range)?;
+        let is_for_optional = matches!(looped.fold, Fold::OptMap | Fold::OptFlatMap);
+        let (key, value, only) = match (&range, is_for_optional) {
+            (Ty::Dyn(_), _) => (Ty::DYN, Ty::DYN, Ty::DYN),
+            (Ty::List(item, _), false) | (Ty::Optional(item), true) => {
+                (Ty::Int, (**item).clone(), (**item).clone())
+            }
+            (Ty::Map(key, value, _), false) => ((**key).clone(), (**value).clone(), (**key).clone()),
+            _ => return Err(format!("this macro cannot be applied to a value of type {range}")),
+        };
+        let outer = self.variables.len();
+        self.variables.extend(if looped.has_two_variables { vec![key.clone(), value] } else { vec![only] });
+        let filter = looped.filter.as_ref().map_or(Ok(0), |filter| self.condition(filter))?;
+        let (body, body_cost) = match looped.fold {
+            Fold::All | Fold::Exists | Fold::ExistsOne => (Ty::Bool, self.condition(&looped.body)?),
+            _ => self.check(&looped.body)?,
+        };
+        self.variables.truncate(outer);
+        let size = range.size();
+        // The overhead is what the macro's expansion costs for each item.
+        let (ty, overhead) = match looped.fold {
+            Fold::All => (body, 3),
+            Fold::Exists => (body, 4),
+            Fold::ExistsOne => (body, 2),
+            Fold::List => (Ty::list(body, size), 12),
+            Fold::Map => (Ty::map(key, body, size), 2),
+            Fold::Entries => (body, 2),
+            Fold::SortBy => (range, 12),
+            Fold::OptMap => return Ok((body.optional(), sum([range_cost, body_cost]))),
+            Fold::OptFlatMap => return Ok((body, sum([range_cost, body_cost]))),
+        };
+        Ok((ty, sum([range_cost, size.saturating_mul(sum([filter, body_cost, overhead])), 1])))
+    }
+}
+
+fn binary<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'a>, u64)> {
+    let compare = scan(left.size().min(right.size()));
+    match operator {
+        Operator::And | Operator::Or => {
+            (left.fits(&Ty::Bool) && right.fits(&Ty::Bool)).then_some((Ty::Bool, 0))
+        }
+        Operator::Equal | Operator::NotEqual => left.join(right).map(|_| (Ty::Bool, compare)),
+        Operator::Less | Operator::LessOrEqual | Operator::Greater | Operator::GreaterOrEqual => {
+            let is_ordered =
+                !matches!(left, Ty::List(..) | Ty::Map(..) | Ty::Object(_) | Ty::Optional(_) | Ty::Named(_));
+            let cost = if left.is_number() { 1 } else { compare };
+            (left.is_number() && right.is_number() || is_ordered && left.fits(right))
+                .then_some((Ty::Bool, cost))
+        }
+        Operator::In => match right {
+            Ty::List(item, size) => left.join(item).map(|_| (Ty::Bool, *size)),
+            Ty::Map(key, ..) => left.join(key).map(|_| (Ty::Bool, 1)),
+            other => other.is_dyn().then_some((Ty::Bool, 1)),
+        },
+        Operator::Index | Operator::OptionalIndex => {
+            let (container, was_optional) = unwrapped(left);
+            let item = match container {
+                Ty::List(item, _) if right.fits(&Ty::Int) => (*item).clone(),
+                Ty::Map(key, value, _) if right.fits(&key) => (*value).clone(),
+                other => other.is_dyn().then_some(Ty::DYN)?,
+            };
+            Some((
+                if was_optional || operator == Operator::OptionalIndex { item.optional() } else { item },
+                1,
+            ))
+        }
+        _ => arithmetic(operator, left, right),
+    }
+}
+
+fn arithmetic<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'a>, u64)> {
+    let size = sum([left.size(), right.size()]);
+    let ty = match (operator, left, right) {
+        (_, Ty::Dyn(_), ty) | (_, ty, Ty::Dyn(_)) if !matches!(ty, Ty::Duration | Ty::Timestamp) => {
+            ty.clone()
+        }
+        (_, Ty::Dyn(_), _) | (_, _, Ty::Dyn(_)) => Ty::DYN,
+        (Operator::Remainder, Ty::Double, _) => return None,
+        (_, Ty::Int, Ty::Int) | (_, Ty::Uint, Ty::Uint) | (_, Ty::Double, Ty::Double) => left.clone(),
+        (Operator::Add | Operator::Subtract, Ty::Duration | Ty::Timestamp, Ty::Duration) => left.clone(),
+        (Operator::Add, Ty::Duration, Ty::Timestamp) => Ty::Timestamp,
+        (Operator::Subtract, Ty::Timestamp, Ty::Timestamp) => Ty::Duration,
+        (Operator::Add, Ty::List(..), Ty::List(..)) => left.join(right)?.with_size(size),
+        (Operator::Add, Ty::String(_), Ty::String(_)) | (Operator::Add, Ty::Bytes(_), Ty::Bytes(_)) => {
+            return Some((left.clone().with_size(size), scan(size)));
+        }
+        _ => return None,
+    };
+    Some((ty, 1))
+}

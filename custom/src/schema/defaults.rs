@@ -1,0 +1,46 @@
+//! Fills in a schema's defaults, from the top down.
+
+use serde_json::Value;
+
+use super::node::Node;
+
+/// A large default in each item of a long list could exhaust memory. An object with this much is too large to store.
+const MAX_ADDED_BYTES: usize = 4 << 20;
+
+pub fn apply(node: &Node, value: &mut Value) {
+    walk(node, value, &mut 0);
+}
+
+fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
+    if !node.has_defaults || *added_bytes > MAX_ADDED_BYTES {
+        return;
+    }
+    if value.is_null()
+        && !node.nullable
+        && let Some((default, bytes)) = node.default_value()
+    {
+        *value = default.clone();
+        *added_bytes += bytes;
+    }
+    match value {
+        Value::Object(fields) => {
+            for (name, child) in node.defaulted() {
+                if let Some((default, bytes)) =
+                    child.default_value().filter(|_| !fields.contains_key(&**name))
+                {
+                    fields.insert(name.to_string(), default.clone());
+                    *added_bytes += name.len() + bytes + 3;
+                }
+            }
+            for (name, value) in fields {
+                node.child(name).into_iter().for_each(|child| walk(child, value, added_bytes));
+            }
+        }
+        Value::Array(items) => {
+            if let Some(child) = node.items() {
+                items.iter_mut().for_each(|item| walk(child, item, added_bytes));
+            }
+        }
+        _ => {}
+    }
+}

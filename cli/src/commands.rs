@@ -17,6 +17,7 @@ mod credentials;
 mod delete;
 mod describe;
 mod diff;
+mod discovery;
 mod doctor;
 mod durations;
 mod error;
@@ -292,7 +293,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Credential(credential) => credential.run(&client).await?,
         Command::Apply(apply) => apply.run(&client).await?,
         Command::Diff(diff) => return Ok(diff.run(&client).await),
-        Command::Explain(explain) => explain.run()?,
+        Command::Explain(explain) => explain.run(&client).await?,
         Command::Info => info::run(&client).await?,
         Command::Console(console) => console.run(&client).await?,
         Command::Taint(taint) => taint.run(&client).await?,

@@ -5,9 +5,11 @@ import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { userName } from "./api/access";
 import { interrupted, useCollection } from "./api/collection";
 import { cluster, outage } from "./api/connection";
+import { customKinds, discover } from "./api/discovery";
 import { CLAIMS, INGRESSES, NAMESPACES, NODES, PODS, SERVICES, WORKLOADS } from "./api/resources";
 import { signedOut } from "./api/session";
 import { capitalize } from "./model/format";
+import { CustomPage, DefinitionsPage } from "./pages/Custom";
 import { EventsPage } from "./pages/Events";
 import { FailoverPage } from "./pages/Failover";
 import { HistoryPage } from "./pages/History";
@@ -38,6 +40,8 @@ interface Section {
   Detail?: FunctionComponent<Route>;
   resources?: { plural: string }[];
 }
+
+const CUSTOM: Section = { path: "custom", title: "Custom resources", icon: "puzzle", List: DefinitionsPage };
 
 const SECTIONS: Section[] = [
   { path: "", title: "Overview", icon: "map", List: OverviewPage },
@@ -70,6 +74,7 @@ const SECTIONS: Section[] = [
   { path: "networks", title: "Networks", icon: "globe", List: NetworksPage },
   { path: "images", title: "Images", icon: "archive", List: ImagesPage },
   { path: "volumes", title: "Volumes", icon: "disk", List: VolumesPage, Detail: ClaimPage, resources: [CLAIMS] },
+  CUSTOM,
   { path: "events", title: "Events", icon: "pulse", List: EventsPage },
   { path: "history", title: "History", icon: "clock", List: HistoryPage },
   { path: "failover", title: "Failover", icon: "shield", List: FailoverPage },
@@ -96,9 +101,13 @@ function SignedOut() {
 function Frame() {
   const current = useStore(route);
   const { page, namespace, name } = current;
-  const section = SECTIONS.find(({ path, resources }) =>
-    name ? resources?.some(({ plural }) => plural === page) : path === page,
-  );
+  const isCustom = page.includes(".");
+  const section = isCustom
+    ? CUSTOM
+    : SECTIONS.find(({ path, resources }) => (name ? resources?.some(({ plural }) => plural === page) : path === page));
+  // Links to owners and to the subjects of events depend on the custom kinds.
+  useStore(customKinds);
+  useEffect(() => void discover(), []);
   const key = `${page}/${namespace}/${name}`;
   const main = useRef<HTMLElement>(null);
   const shown = useRef(key);
@@ -128,7 +137,7 @@ function Frame() {
         </a>
       </nav>
       <header class="bar">
-        <NamespacePicker onPick={() => name && section && location.assign(`#/${section.path}`)} />
+        <NamespacePicker onPick={() => name && section && location.assign(`#/${isCustom ? page : section.path}`)} />
         <Connection />
         <User />
         <ThemeButton />
@@ -139,6 +148,8 @@ function Frame() {
           <Page title="Not found">
             <Note>The console has no page at this address.</Note>
           </Page>
+        ) : isCustom ? (
+          <CustomPage {...current} />
         ) : name && section.Detail ? (
           <section.Detail {...current} />
         ) : (

@@ -1,6 +1,8 @@
 // The address of the current page: `#/LIST`, or `#/PLURAL/NAMESPACE/NAME/TAB` for an object.
+// A custom kind has `PLURAL.GROUP` in both places.
 
-import { CLAIMS, INGRESSES, NODES, PODS, SERVICES, WORKLOADS } from "./api/resources";
+import { customKinds, definitionName } from "./api/discovery";
+import { CLAIMS, INGRESSES, type KindReference, NODES, PODS, refersTo, SERVICES, WORKLOADS } from "./api/resources";
 import { Store } from "./store";
 
 /** Stands for the namespace of an object that has none. */
@@ -29,7 +31,11 @@ export function startRouter() {
 }
 
 /** The address of an object's page, if its kind has one. The names of these kinds need no escaping. */
-export function href(kind: string | undefined, { namespace, name }: { namespace?: string; name?: string }) {
-  const resource = WITH_PAGE.find((one) => one.kind === kind);
-  return resource && `#/${resource.plural}/${resource.namespaced ? namespace : NO_NAMESPACE}/${name}`;
+export function href(kind: string | KindReference, { namespace, name }: { namespace?: string; name?: string }) {
+  const reference = typeof kind === "string" ? { kind } : kind;
+  const builtIn = WITH_PAGE.find((one) => refersTo(reference, one));
+  const resource = builtIn ?? customKinds.value.items.find((one) => reference.apiVersion && refersTo(reference, one));
+  if (!resource) return undefined;
+  const page = builtIn?.plural ?? definitionName(resource);
+  return `#/${page}/${resource.namespaced ? namespace : NO_NAMESPACE}/${name}`;
 }

@@ -28,6 +28,10 @@ const PAGES = {
   images: "testbed-busybox:1",
   volumes: "shop/data-db-0",
   "persistentvolumeclaims/shop/data-db-0": "1 total",
+  custom: "services.example.org",
+  "services.example.org": "shop",
+  "services.example.org/shop/web": "<img src=x onerror=alert(2)>",
+  "missing.example.org": "no such kind",
   events: "total",
   history: "LeaderElected",
   failover: "has no other copy",
@@ -52,6 +56,34 @@ for (const colorScheme of ["light", "dark"] as const) {
     });
   }
 }
+
+test("a custom kind has its own columns, updates live, and is not taken for its namesake", async ({ page, open }) => {
+  await open();
+  await page.getByRole("link", { name: "Custom resources" }).click();
+  await expect(row(page, "services.example.org")).toContainText(/Served.*Service.*v1.*Namespaced/);
+  await page.getByRole("link", { name: "services.example.org" }).click();
+  await expect(page.getByRole("columnheader")).toHaveText(["Name", "Namespace", "<b>Note</b>", "Size", "Age"]);
+  await expect(row(page, "web")).toContainText("<img src=x onerror=alert(2)>");
+  skein(`patch -n shop services.example.org web -p {"spec":{"size":4321}}`);
+  await expect(row(page, "web")).toContainText("4321");
+
+  await page.getByRole("link", { name: "web" }).click();
+  await expect(page.getByRole("main")).toContainText(/Tier\s*gold/);
+  await page.getByRole("link", { name: "YAML" }).click();
+  await expect(region(page, "YAML")).toContainText("apiVersion: example.org/v1");
+  await expect(page.locator("main img")).toHaveCount(0);
+  const tabs = page.getByRole("navigation", { name: "Tabs" });
+  await tabs.getByRole("link", { name: "Events" }).click();
+  await expect(row(page, "about the custom service")).toBeVisible();
+
+  await visit(page, "services/shop/web/yaml");
+  await expect(region(page, "YAML")).toContainText("clusterIP");
+  await tabs.getByRole("link", { name: "Events" }).click();
+  await expect(page.getByRole("main")).toContainText("No events");
+  await visit(page, "events");
+  await page.getByRole("searchbox").fill("custom service");
+  await expect(row(page, "custom service").getByRole("link")).toHaveAttribute("href", "#/services.example.org/shop/web");
+});
 
 test("the failover page names what depends on one node", async ({ page, open }) => {
   await open();

@@ -8,13 +8,16 @@ use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::files::{Files, Object};
-use super::{CommandError, Scope, resources, rollout};
+use super::files::{Files, Object, Resolver};
+use super::{CommandError, Scope, discovery, resources, rollout};
 use crate::client::{Client, ClientError};
 use crate::output;
 
 /// Holds the last applied document. This is kubectl's annotation, so both tools can manage the same object.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// All annotations together may have 256 KiB.
+const MAX_RECORD_BYTES: usize = 250 << 10;
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -70,9 +73,27 @@ fn patch(kind: &Kind, last: &Value, plain: &Value) -> Value {
     if wanted["metadata"]["annotations"].is_null() {
         wanted["metadata"]["annotations"] = json!({});
     }
-    let mut patch = three_way::create(kind.type_name, last, &wanted);
-    patch["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{plain}\n"));
+    // Without a type, the result is a JSON merge patch.
+    let type_name = if discovery::may_be_custom(kind) { "" } else { kind.type_name };
+    let mut patch = three_way::create(type_name, last, &wanted);
+    patch["metadata"]["annotations"][LAST_APPLIED] = record(kind, plain);
     patch
+}
+
+fn patch_media_type(kind: &Kind) -> &'static str {
+    if discovery::may_be_custom(kind) { "application/merge-patch+json" } else { "application/strategic-merge-patch+json" }
+}
+
+/// The value of the last-applied annotation. A definition that is too large for it is recorded without its versions,
+/// which every patch replaces as a whole.
+fn record(kind: &Kind, plain: &Value) -> Value {
+    let mut text = plain.to_string();
+    if kind == api::typed::CustomResourceDefinition::KIND && text.len() > MAX_RECORD_BYTES {
+        let mut short = api::Object(plain.clone());
+        short.set(&["spec", "versions"], json!([]));
+        text = short.0.to_string();
+    }
+    json!(text + "\n")
 }
 
 impl Apply {
@@ -86,9 +107,10 @@ impl Apply {
         let mut applier = Applier { validate: self.validate, is_dry, namespaces: Vec::new() };
         let note = if is_dry { " (dry run)" } else { "" };
         let (mut all, mut guarded) = (true, Vec::new());
+        let mut resolver = Resolver::new(client, &self.scope, is_dry);
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
-            let mut object = match object {
+            let mut object = match resolver.resolve(object).await? {
                 Ok(object) => object,
                 Err(refused) => {
                     output::error(&refused);
@@ -132,6 +154,9 @@ impl Apply {
 
 /// Annotates a Deployment for automatic rollback. Returns whether the object is one.
 fn opt_into_rollback(object: &mut Object) -> bool {
+    if object.kind.is_custom() {
+        return false;
+    }
     if matches!(object.kind.kind, "StatefulSet" | "DaemonSet") {
         let title = resources::title(object.kind, &object.name);
         output::warn(&format!("{title} will not be rolled back: only Deployments are"));
@@ -185,8 +210,8 @@ impl Applier {
     pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
         let (kind, namespace) = (object.kind, &object.namespace);
         let (plain, path) = (plain(object), resources::path(kind, namespace, &object.name));
-        // The server cannot validate objects in a namespace that does not exist.
-        if kind.namespaced && self.namespaces.contains(namespace) {
+        // The server cannot validate objects of a kind, or in a namespace, that does not exist.
+        if !object.is_served || kind.namespaced && self.namespaces.contains(namespace) {
             return Ok(Applied { before: None, after: plain });
         }
         let before = match client.get(&path).await {
@@ -214,7 +239,7 @@ impl Applier {
         let path = format!("{path}?fieldManager=skein-apply&fieldValidation={validation}{dry}");
         let answer = client.ask(method, &path, media, body.to_string().into_bytes()).await?;
         answer.warnings.iter().for_each(|text| output::warn(text));
-        if self.is_dry && before.is_none() && kind.kind == "Namespace" {
+        if self.is_dry && before.is_none() && kind == api::typed::Namespace::KIND {
             self.namespaces.push(object.name.clone());
         }
         Ok(Applied { before, after: answer.value })

@@ -64,7 +64,7 @@ impl Auth {
             }
             Auth::CanI(question) => {
                 let status =
-                    review(client, "authorization", "SelfSubjectAccessReview", question.spec()?).await?;
+                    review(client, "authorization", "SelfSubjectAccessReview", question.spec(client).await?).await?;
                 let is_allowed = status["allowed"] == true;
                 match status["reason"].as_str() {
                     _ if question.quiet => {}
@@ -80,13 +80,16 @@ impl Auth {
 }
 
 impl CanI {
-    fn spec(&self) -> Result<Value, CommandError> {
+    async fn spec(&self, client: &Client) -> Result<Value, CommandError> {
         let what = self.what.as_deref().unwrap_or("");
         let (word, name) = what.split_once('/').unwrap_or((what, ""));
         let (group, resource, is_namespaced) = match word {
             "" => return Ok(json!({"nonResourceAttributes": {"verb": self.verb, "path": what}})),
             "*" => ("*", "*", true),
-            word => resources::kind(word).map(|kind| (kind.group, kind.plural, kind.namespaced))?,
+            word => {
+                let kind = resources::kind_in(&resources::discover(client, &[word.into()]).await?, word)?;
+                (kind.group, kind.plural, kind.namespaced)
+            }
         };
         let namespace = (is_namespaced && !self.all_namespaces).then_some(&self.scope.namespace);
         Ok(json!({"resourceAttributes": {

@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
-use super::{CommandError, Scope, files, lookup, resources};
+use super::{CommandError, Scope, discovery, files, lookup, resources};
 use crate::client::Client;
 use crate::output;
 
@@ -125,9 +125,9 @@ pub struct Patch {
     /// Read the patch from this file.
     #[arg(long, value_name = "FILE")]
     patch_file: Option<PathBuf>,
-    /// Patch type.
-    #[arg(value_name = "TYPE", long = "type", value_enum, default_value = "strategic")]
-    form: Form,
+    /// Patch type [default: strategic, or merge for a custom kind].
+    #[arg(value_name = "TYPE", long = "type", value_enum)]
+    form: Option<Form>,
     /// Patch this subresource instead, such as a node's capacity in its status.
     #[arg(long, value_name = "NAME", value_parser = ["status"])]
     subresource: Option<String>,
@@ -156,12 +156,17 @@ impl Patch {
         let document = api::document::yaml::read(&text).into_iter().next();
         let (_, document) =
             document.ok_or_else(|| wrong("it is empty".into()))?.map_err(|error| wrong(error.to_string()))?;
-        let format = match self.form {
-            Form::Strategic => "strategic-merge-patch",
-            Form::Merge => "merge-patch",
-            Form::Json => "json-patch",
-        };
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
+            let format = match self.form {
+                Some(Form::Strategic) if kind.is_custom() => {
+                    let why = format!("{} have no strategic merge patch: use --type merge or json", kind.resource());
+                    return Err(CommandError::Usage(why));
+                }
+                None if discovery::may_be_custom(kind) => "merge-patch",
+                None | Some(Form::Strategic) => "strategic-merge-patch",
+                Some(Form::Merge) => "merge-patch",
+                Some(Form::Json) => "json-patch",
+            };
             let changed =
                 send_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
                     .await?;
@@ -236,7 +241,7 @@ async fn replace(
 ) -> Result<(), CommandError> {
     let metadata = |field: &str| object["metadata"][field].as_str().unwrap_or("");
     let scope = Scope { namespace: metadata("namespace").into() };
-    let edited = files::only(text, &scope)?;
+    let edited = files::only(text, &scope, Some(kind))?;
     if edited.kind != kind || edited.name != metadata("name") || edited.namespace != metadata("namespace") {
         return Err(CommandError::Input("kind, name and namespace cannot be changed".into()));
     }

@@ -3,6 +3,7 @@
 //! Maps each argument to the kind of names that it takes. If the agent does not respond quickly, no names are offered
 //! and no error is printed.
 
+use std::cell::OnceCell;
 use std::ffi::OsStr;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::Value;
 
+use super::discovery::{self, Discovered};
+use super::explain::custom::Document;
 use super::target::Target;
 use super::{CommandError, Skein, explain, images, parser};
 use crate::client::{self, Client};
@@ -23,6 +26,7 @@ use crate::output;
 
 /// Names the shell that requests completions.
 const VARIABLE: &str = "SKEIN_COMPLETE";
+const JSON: &str = "application/json";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// bash splits words at `:` and `=`, which occur in images and flags. This passes whole words and trims the results.
 const WHOLE_WORDS: &str = r#"_skein() {
@@ -137,8 +141,9 @@ fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
 struct PartialLine {
     client: Client,
     namespace: String,
-    /// The kind that precedes the word being completed.
-    kind: Option<&'static Kind>,
+    /// The word before the one being completed, which may be a kind.
+    first: Option<String>,
+    discovered: OnceCell<Discovered>,
 }
 
 impl PartialLine {
@@ -151,8 +156,8 @@ impl PartialLine {
         let values = |id: &str| -> Vec<&String> {
             last.try_get_many(id).ok().flatten().into_iter().flatten().collect()
         };
-        let kind = match values("words").as_slice() {
-            [first, _, ..] => Kind::by_user_word(first),
+        let first = match values("words").as_slice() {
+            [first, _, ..] => Some(first.to_string()),
             _ => None,
         };
         let mut target = Target::from_arg_matches(&matches).ok()?;
@@ -163,21 +168,25 @@ impl PartialLine {
             .copied()
             .filter(|_| last.value_source("namespace") == Some(ValueSource::CommandLine));
         let namespace = client::escape(typed.map(String::as_str).or(client.namespace()).unwrap_or("default"));
-        Some(PartialLine { client, namespace, kind })
+        Some(PartialLine { client, namespace, first, discovered: OnceCell::new() })
     }
 
     fn offers(&self, meaning: Candidates, begun: &str) -> Vec<String> {
-        let all_kinds = || KINDS.iter().map(|kind| kind.plural.to_string()).collect();
-        let before_slash =
-            begun.split_once('/').map(|(word, _)| word).filter(|word| Kind::by_user_word(word).is_some());
-        match (meaning, before_slash, self.kind) {
+        // An image's name also has slashes.
+        let is_kind = |word: &&str| match meaning {
+            Candidates::Names(_) => Kind::by_user_word(word).is_some(),
+            _ => self.kind(word).is_some(),
+        };
+        let before_slash = begun.split_once('/').map(|(word, _)| word).filter(is_kind);
+        match (meaning, before_slash, self.first.as_deref().filter(is_kind)) {
             (Candidates::Fields, ..) => {
-                begun.rsplit_once('.').map_or_else(all_kinds, |(path, _)| explain::below(path))
+                let fields = begun.rsplit_once('.').map(|(path, _)| self.fields(path));
+                fields.filter(|fields| fields.iter().any(|field| field.starts_with(begun))).unwrap_or_else(|| self.kinds())
             }
             (_, Some(word), _) => self.names(&[word]).iter().map(|name| format!("{word}/{name}")).collect(),
-            (_, _, Some(kind)) => self.names(&[kind.plural]),
+            (_, _, Some(word)) => self.names(&[word]),
             (Candidates::Names(kinds), ..) => self.names(kinds),
-            (Candidates::Objects([]), ..) => all_kinds(),
+            (Candidates::Objects([]), ..) => self.kinds(),
             (Candidates::Objects(kinds), ..) => {
                 let alone: Vec<&str> = kinds.iter().copied().filter(|kind| *kind != "nodes").collect();
                 kinds.iter().map(ToString::to_string).chain(self.names(&alone)).collect()
@@ -185,21 +194,41 @@ impl PartialLine {
         }
     }
 
-    fn names(&self, kinds: &[&str]) -> Vec<String> {
-        let kinds = kinds.iter().filter_map(|word| Kind::by_user_word(word));
-        let lists: Vec<Value> = kinds.map_while(|kind| self.list(kind)).collect();
-        lists
-            .iter()
-            .filter_map(|list| list["items"].as_array())
-            .flatten()
-            .filter_map(name)
-            .map(String::from)
-            .collect()
+    fn discovered(&self) -> &Discovered {
+        self.discovered.get_or_init(|| Discovered::parse(&self.get(discovery::PATH, discovery::ACCEPT).unwrap_or_default()))
     }
 
-    fn list(&self, kind: &Kind) -> Option<Value> {
-        let request =
-            client::build(Method::GET, &kind.path(Some(&self.namespace))).body(client::full("")).ok()?;
+    fn kind(&self, word: &str) -> Option<&'static Kind> {
+        Kind::by_user_word(word).or_else(|| self.discovered().matching(word).first().copied())
+    }
+
+    fn kinds(&self) -> Vec<String> {
+        let custom = self.discovered().custom().map(|kind| self.discovered().word_for(kind));
+        let custom = custom.filter(|word| Kind::by_user_word(word).is_none());
+        KINDS.iter().map(|kind| kind.plural.to_string()).chain(custom).collect()
+    }
+
+    fn fields(&self, path: &str) -> Vec<String> {
+        let custom = || {
+            let (kind, word, fields) = explain::custom::split(self.discovered(), path)?;
+            Some(Document::new(kind, self.get(&Document::path(kind), JSON)?).below(word, fields))
+        };
+        (!explain::is_built_in(path)).then(custom).flatten().unwrap_or_else(|| explain::below(path))
+    }
+
+    fn names(&self, kinds: &[&str]) -> Vec<String> {
+        let kinds = kinds.iter().filter_map(|word| self.kind(word));
+        let lists = kinds.map_while(|kind| Some((kind, self.get(&kind.path(Some(&self.namespace)), JSON)?)));
+        let mut names = Vec::new();
+        for (kind, list) in lists {
+            let items = list["items"].as_array().into_iter().flatten();
+            names.extend(items.filter_map(|object| name(kind, object)).map(String::from));
+        }
+        names
+    }
+
+    fn get(&self, path: &str, accept: &str) -> Option<Value> {
+        let request = client::build(Method::GET, path).header("accept", accept).body(client::full("")).ok()?;
         let body = async { self.client.send(request).await.ok()?.into_body().collect().await.ok() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let body = runtime.block_on(async { tokio::time::timeout(TIMEOUT, body).await }).ok()??;
@@ -208,6 +237,7 @@ impl PartialLine {
 }
 
 /// An image is completed by its familiar reference.
-fn name(object: &Value) -> Option<&str> {
-    object["spec"]["reference"].as_str().map(images::short_name).or(object["metadata"]["name"].as_str())
+fn name<'a>(kind: &Kind, object: &'a Value) -> Option<&'a str> {
+    let reference = object["spec"]["reference"].as_str().filter(|_| !kind.is_custom());
+    reference.map(images::short_name).or(object["metadata"]["name"].as_str())
 }

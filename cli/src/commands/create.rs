@@ -11,7 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::files::Files;
+use super::files::{Files, Resolver};
 use super::{CommandError, Output, Scope, resources};
 use crate::client::{Client, ClientError};
 use crate::output::{self, Format};
@@ -351,9 +351,9 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
             "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
         ));
     }
-    let mut all = true;
+    let (mut all, mut resolver) = (true, Resolver::new(client, scope, false));
     for object in files.objects(&[], "create", scope)? {
-        let refused = match object {
+        let refused = match resolver.resolve(object).await? {
             Ok(object) => {
                 let query = "?fieldValidation=Strict";
                 match post(client, object.kind, &object.namespace, query, &object.value).await {

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::kinds::Kind;
+use api::typed::{CustomResourceDefinition, Namespace};
 use clap::Args;
 use hyper::Method;
 use serde_json::json;
 
-use super::files::{self, Files};
+use super::files::{self, Files, Resolver};
 use super::{CommandError, Scope, lookup, resources};
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, escape};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -40,6 +41,9 @@ pub struct Delete {
     /// Delete the resources that match a label selector, such as app=web.
     #[arg(short = 'l', long, conflicts_with = "all", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     selector: Option<String>,
+    /// Delete the resources that match a field selector, such as status.phase=Failed.
+    #[arg(long, conflicts_with = "all", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    field_selector: Option<String>,
     /// Do not fail if a resource does not exist.
     #[arg(long)]
     ignore_not_found: bool,
@@ -56,14 +60,15 @@ impl Delete {
     pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
         let mut all = true;
         let mut targets = Vec::new();
-        if self.selector.is_some() && self.files.are_named() {
-            return Err(CommandError::Usage("-l cannot be combined with -f: specify a kind instead".into()));
+        if let Some(flag) = self.selector_flag().filter(|_| self.files.are_named()) {
+            return Err(CommandError::Usage(format!("{flag} cannot be combined with -f: specify a kind instead")));
         }
-        self.all |= self.selector.is_some() && !self.words.is_empty();
+        self.all |= self.selector_flag().is_some() && !self.words.is_empty();
         let more = self.more_files()?;
         if self.files.are_named() {
+            let mut resolver = Resolver::new(client, &self.scope, true);
             for object in self.files.objects(&more, "delete", &self.scope)? {
-                match object {
+                match resolver.resolve(object).await? {
                     Ok(found) => {
                         let (kind, namespace, name) = (found.kind, found.namespace, found.name);
                         targets.push(Target { kind, namespace, name });
@@ -74,6 +79,8 @@ impl Delete {
                     }
                 }
             }
+            // Deleting a definition deletes its objects too.
+            targets.sort_by_key(|target| target.kind == CustomResourceDefinition::KIND);
         }
         if !self.words.is_empty() {
             targets.extend(self.by_words(client).await?);
@@ -109,6 +116,10 @@ impl Delete {
         if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be deleted".into())) }
     }
 
+    fn selector_flag(&self) -> Option<&'static str> {
+        self.selector.as_ref().map(|_| "-l").or(self.field_selector.as_ref().map(|_| "--field-selector"))
+    }
+
     /// The extra file arguments that result from the shell expanding `-f *.yaml`.
     fn more_files(&mut self) -> Result<Vec<PathBuf>, CommandError> {
         let is_file = |word: &String| files::is_manifest(Path::new(word)) && Path::new(word).is_file();
@@ -124,6 +135,10 @@ impl Delete {
         for (kind, name) in lookup::resolve(client, namespace, &self.words, |kind| kind.namespaced).await? {
             match name {
                 Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
+                Some(_) if self.field_selector.is_some() => {
+                    let text = "--field-selector cannot be combined with a name: specify only the kind";
+                    return Err(CommandError::Usage(text.into()));
+                }
                 Some(name) => targets.push(Target { kind, namespace: self.scope.namespace.clone(), name }),
                 None if self.all => targets.extend(self.everything(client, kind).await?),
                 None => {
@@ -136,8 +151,12 @@ impl Delete {
     }
 
     async fn everything(&self, client: &Client, kind: &'static Kind) -> Result<Vec<Target>, CommandError> {
-        let list =
-            client.get(&resources::selected(kind, &self.scope.namespace, self.selector.as_deref())).await?;
+        let mut path = resources::selected(kind, &self.scope.namespace, self.selector.as_deref());
+        if let Some(selector) = &self.field_selector {
+            let separator = if self.selector.is_some() { '&' } else { '?' };
+            path = format!("{path}{separator}fieldSelector={}", escape(selector));
+        }
+        let list = client.get(&path).await?;
         let items = list["items"].as_array().into_iter().flatten();
         let target = |item: &serde_json::Value| {
             let name = item["metadata"]["name"].as_str().unwrap_or("").to_string();
@@ -164,7 +183,7 @@ impl Delete {
 
 /// Whether the object's namespace is also being deleted.
 fn is_within(object: &Target, targets: &[Target]) -> bool {
-    let mut spaces = targets.iter().filter(|target| target.kind.kind == "Namespace");
+    let mut spaces = targets.iter().filter(|target| target.kind == Namespace::KIND);
     object.kind.namespaced && spaces.any(|space| space.name == object.namespace)
 }
 

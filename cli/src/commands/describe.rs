@@ -66,6 +66,7 @@ impl Describe {
     async fn page(&self, client: &Client, kind: &api::Kind, object: &Value) -> Result<String, CommandError> {
         let name = object["metadata"]["name"].as_str().unwrap_or("");
         let page = match kind.kind {
+            _ if kind.is_custom() => return Ok(text(object)),
             "Pod" => pods::pod(object),
             "Job" => pods::job(object),
             "Deployment" => {

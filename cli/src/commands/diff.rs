@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use similar::TextDiff;
 
 use super::apply::{Applied, Applier, LAST_APPLIED};
-use super::files::Files;
+use super::files::{Files, Resolver};
 use super::{CommandError, Scope, resources};
 use crate::client::Client;
 use crate::output;
@@ -36,6 +36,7 @@ impl Diff {
     }
 
     async fn compare(self, client: &Client) -> Result<u8, CommandError> {
+        let mut resolver = Resolver::new(client, &self.scope, true);
         if !self.files.are_named() {
             let name = self.more.first().filter(|_| self.more.len() == 1).and_then(|name| name.to_str());
             let is_file = |name: &str| [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
@@ -46,7 +47,7 @@ impl Diff {
         }
         let (mut applier, mut worst) = (Applier::dry(), 0);
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
-            let object = match object {
+            let object = match resolver.resolve(object).await? {
                 Ok(object) => object,
                 Err(refused) => {
                     worst = failed(&refused);
@@ -79,7 +80,7 @@ fn failed(error: &dyn std::fmt::Display) -> u8 {
 fn difference(kind: &Kind, title: &str, applied: Applied) -> String {
     let Applied { before, mut after } = applied;
     let mut before = before.unwrap_or_default();
-    if kind.kind == "Secret" {
+    if kind == api::typed::Secret::KIND {
         let old = before.clone();
         hide(&mut before, &after, "(hidden, old)");
         hide(&mut after, &old, "(hidden, new)");

@@ -1,11 +1,15 @@
-//! `skein explain`: prints the fields of a kind from the schema in this binary, without contacting the agent.
+//! `skein explain`: prints the fields of a kind. For a built-in kind, it uses the schema in this binary and needs no agent.
+
+pub mod custom;
 
 use api::kinds::Kind;
 use api::schema::{Field, Schema, Shape, Type};
 use clap::Args;
 
+use super::discovery::{Discovered, may_be_custom};
 use super::parser::nearest;
 use super::{CommandError, resources};
+use crate::client::Client;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -18,24 +22,39 @@ pub struct Explain {
 }
 
 impl Explain {
-    pub fn run(self) -> Result<(), CommandError> {
-        output::print(&self.page()?);
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let custom = if is_built_in(&self.path) { None } else { self.custom_page(client).await? };
+        output::print(&custom.map_or_else(|| self.page(), Ok)?);
         Ok(())
+    }
+
+    /// `None` if the kind is built in after all.
+    async fn custom_page(&self, client: &Client) -> Result<Option<String>, CommandError> {
+        let word = self.path.split('.').next().unwrap_or_default();
+        let discovered = match Kind::by_user_word(word) {
+            Some(_) => Discovered::fetch(client).await.unwrap_or_default(),
+            None => resources::discover(client, &[word.into()]).await?,
+        };
+        let Some((kind, word, fields)) = custom::split(&discovered, &self.path) else {
+            return resources::kind_in(&discovered, word).map(|_| None);
+        };
+        match custom::Document::fetch(client, kind).await {
+            Ok(document) if !document.is_built_in() => document.page(word, fields, self.recursive).map(Some),
+            Err(error) if kind.is_custom() => Err(error),
+            _ => Ok(None),
+        }
     }
 
     fn page(&self) -> Result<String, CommandError> {
         let (kind, field, inside) = find(&self.path)?;
-        let mut page = format!("KIND:      {}\nVERSION:   {}\n", kind.kind, kind.api_version());
-        if let Some(field) = field {
-            page += &format!("FIELD:     {}\n", cells(field, 0).join(" ").trim_end());
-        }
+        let mut page = heading(kind, field.map(|field| cells(field, 0)));
         if kind.idle {
             page += "NOTE:      objects of this kind are stored, but have no effect in this release\n";
         }
         if let Some(inside) = inside {
             let mut rows = Vec::new();
             self.list(inside, &[], &mut rows);
-            page += &format!("\n{}", output::layout(&["FIELDS:", "", ""].map(String::from), &rows));
+            page += &table(&rows);
         }
         Ok(page)
     }
@@ -53,6 +72,28 @@ impl Explain {
     }
 }
 
+fn heading(kind: &Kind, field: Option<Vec<String>>) -> String {
+    let field = field.map(|cells| format!("FIELD:     {}\n", cells.join(" ").trim_end()));
+    format!("KIND:      {}\nVERSION:   {}\n{}", kind.kind, kind.api_version(), field.unwrap_or_default())
+}
+
+fn table(rows: &[Vec<String>]) -> String {
+    format!("\n{}", output::layout(&["FIELDS:", "", ""].map(String::from), rows))
+}
+
+fn no_field<'a>(at: &str, name: &str, known: impl Iterator<Item = &'a str>) -> CommandError {
+    let advice = match nearest(name, known) {
+        Some(near) => format!("did you mean {near}?"),
+        None => format!("'skein explain {at}' lists its fields"),
+    };
+    CommandError::Usage(format!("{at} has no field \"{name}\": {advice}"))
+}
+
+/// Whether the path is valid, and means the same in every cluster.
+pub fn is_built_in(path: &str) -> bool {
+    find(path).is_ok_and(|(kind, ..)| !may_be_custom(kind))
+}
+
 /// A path's kind, its last field, and that field's type.
 type Found = (&'static Kind, Option<&'static Field>, Option<&'static Type>);
 
@@ -63,11 +104,7 @@ fn find(path: &str) -> Result<Found, CommandError> {
     let (mut at, mut last, mut inside) = (word.to_string(), None, Schema::get().lookup(kind.type_name));
     for name in rest.split('.').filter(|name| !name.is_empty()) {
         let Some(field) = inside.and_then(|inside| inside.fields.get(name)) else {
-            let advice = match nearest(name, names(inside)) {
-                Some(near) => format!("did you mean {near}?"),
-                None => format!("'skein explain {at}' lists its fields"),
-            };
-            return Err(CommandError::Usage(format!("{at} has no field \"{name}\": {advice}")));
+            return Err(no_field(&at, name, names(inside)));
         };
         (at, last, inside) = (format!("{at}.{name}"), Some(field), held(&field.shape));
     }

@@ -89,8 +89,9 @@ fn selector(object: &Value) -> Option<&Value> {
     if selector["matchExpressions"].is_array() {
         return None;
     }
-    let plain = if object["kind"] == "Service" { Some(selector) } else { None };
-    let own = if object["kind"] == "Pod" { Some(&object["metadata"]["labels"]) } else { None };
+    let is_core = |kind: &str| object["kind"] == kind && !object["apiVersion"].as_str().unwrap_or("").contains('/');
+    let plain = if is_core("Service") { Some(selector) } else { None };
+    let own = if is_core("Pod") { Some(&object["metadata"]["labels"]) } else { None };
     let found = plain.or(own).unwrap_or(&selector["matchLabels"]);
     found.as_object().is_some_and(|labels| !labels.is_empty()).then_some(found)
 }

@@ -2,14 +2,18 @@
 //!
 //! Expands directories, resolves each object's kind, and names the file in errors.
 
+mod custom;
+
 use std::path::{Path, PathBuf};
 
 use api::kinds::Kind;
 use api::manifest::{Manifest, Place};
+use api::typed::CustomResourceDefinition;
 use clap::Args;
 use serde_json::Value;
 
 use super::{CommandError, Scope};
+pub use custom::Resolver;
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
@@ -37,7 +41,11 @@ pub struct Object {
     pub value: Value,
     /// Duplicate fields.
     pub repeated: Vec<String>,
+    /// False in a dry run, if the cluster lacks the kind and the same manifests define it.
+    pub is_served: bool,
 }
+
+pub type Found = Result<Object, ManifestError>;
 
 /// An error in one object of a file. The other objects are unaffected.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +53,8 @@ pub struct Object {
 pub struct ManifestError {
     source_name: String,
     message: String,
+    /// The file's name and the manifest, if its kind is not built in. A [`Resolver`] may still find the kind.
+    unknown_kind: Option<Box<(String, Manifest)>>,
 }
 
 impl Files {
@@ -52,13 +62,13 @@ impl Files {
         !self.named.is_empty() || self.kustomization.is_some()
     }
 
-    /// All objects of these files and of `more`, in order. None are returned if a file cannot be read.
+    /// All objects of these files and of `more`, in order, but definitions first. None are returned if a file cannot be read.
     pub fn objects(
         &self,
         more: &[PathBuf],
         verb: &str,
         scope: &Scope,
-    ) -> Result<Vec<Result<Object, ManifestError>>, CommandError> {
+    ) -> Result<Vec<Found>, CommandError> {
         if let Some(directory) = &self.kustomization {
             let directory = directory.display();
             let text =
@@ -71,6 +81,7 @@ impl Files {
                 found.extend(parse(&name, &bytes, scope));
             }
         }
+        found.sort_by_key(|one| !one.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND));
         if found.is_empty() {
             Err(CommandError::Input("the files contain no objects".into()))
         } else {
@@ -120,19 +131,19 @@ impl Files {
 }
 
 /// The objects of one file.
-pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Result<Object, ManifestError>> {
+pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Found> {
     let objects = api::manifest::parse(bytes).into_iter().map(|manifest| match manifest {
-        Ok(manifest) => object(name, manifest, scope),
-        Err(error) => Err(ManifestError { source_name: name.into(), message: error.to_string() }),
+        Ok(manifest) => object(name, manifest, scope, None),
+        Err(error) => Err(ManifestError { source_name: name.into(), message: error.to_string(), unknown_kind: None }),
     });
     objects.collect()
 }
 
-/// Parses a text that contains exactly one object.
-pub fn only(text: &str, scope: &Scope) -> Result<Object, CommandError> {
+/// Parses a text that contains exactly one object, of a built-in kind or of `custom`.
+pub fn only(text: &str, scope: &Scope, custom: Option<&'static Kind>) -> Result<Object, CommandError> {
     let mut found = api::manifest::parse(text.as_bytes()).into_iter();
     match (found.next(), found.next()) {
-        (Some(Ok(manifest)), None) => object("the manifest", manifest, scope)
+        (Some(Ok(manifest)), None) => object("the manifest", manifest, scope, custom)
             .map_err(|refused| CommandError::Input(refused.to_string())),
         (Some(Err(error)), _) => Err(CommandError::Input(error.to_string())),
         _ => Err(CommandError::Input("the manifest must contain exactly one object".into())),
@@ -144,20 +155,20 @@ pub fn is_manifest(path: &Path) -> bool {
     path.extension().and_then(|extension| extension.to_str()).is_some_and(|found| EXTENSIONS.contains(&found))
 }
 
-fn object(file: &str, manifest: Manifest, scope: &Scope) -> Result<Object, ManifestError> {
+fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static Kind>) -> Found {
+    let text = |field: &str| manifest.value[field].as_str().unwrap_or("");
+    let (version, word) = (text("apiVersion"), text("kind"));
+    let custom = custom.filter(|kind| kind.kind == word && kind.api_version() == version);
+    let Some(kind) = custom.or_else(|| Kind::of(version, word)) else {
+        // A namesake in a group of its own is no mistake for the built-in kind.
+        let group = version.split_once('/').map_or("", |(group, _)| group);
+        let similar = Kind::by_user_word(word).filter(|kind| kind.group == group || !group.contains('.'));
+        return Err(unknown_kind(file, manifest, similar));
+    };
     let Manifest { place, value, repeated } = manifest;
-    let refused = |message: String| ManifestError { source_name: named(file, place), message };
+    let refused = |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
     let text = |pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
-    let (version, word, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
-    let kind = Kind::of(version, word).ok_or_else(|| {
-        let known = Kind::by_user_word(word);
-        let known = known.map(|kind| format!("kind: {} with apiVersion: {}", kind.kind, kind.api_version()));
-        let advice =
-            known.map_or("this cluster does not support that kind".into(), |known| format!("use {known}"));
-        refused(format!(
-            "no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"
-        ))
-    })?;
+    let name = text("/metadata/name");
     let namespace = match text("/metadata/namespace") {
         "" => scope.namespace.as_str(),
         namespace => namespace,
@@ -168,7 +179,21 @@ fn object(file: &str, manifest: Manifest, scope: &Scope) -> Result<Object, Manif
         return Err(refused("metadata.annotations is not a map: write it as \"key: value\" lines".into()));
     }
     let (namespace, name) = (namespace.to_string(), name.to_string());
-    Ok(Object { source: named(file, place), kind, namespace, name, value, repeated })
+    Ok(Object { source: named(file, place), kind, namespace, name, value, repeated, is_served: true })
+}
+
+fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> ManifestError {
+    let text = |pointer: &str| manifest.value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+    let (version, word, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
+    let advice = match similar {
+        Some(kind) => format!("use kind: {} with apiVersion: {}", kind.kind, kind.api_version()),
+        None => "this cluster does not support that kind; if it is a custom kind, install its definition".into(),
+    };
+    ManifestError {
+        source_name: named(file, manifest.place),
+        message: format!("no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"),
+        unknown_kind: Some(Box::new((file.into(), manifest))),
+    }
 }
 
 fn named(file: &str, place: Place) -> String {
@@ -182,7 +207,7 @@ mod tests {
     fn read(text: &str) -> Vec<Result<Object, ManifestError>> {
         let scope = Scope { namespace: "own".into() };
         let found = api::manifest::parse(text.as_bytes()).into_iter().map(Result::unwrap);
-        found.map(|manifest| object("a.yaml", manifest, &scope)).collect()
+        found.map(|manifest| object("a.yaml", manifest, &scope, None)).collect()
     }
 
     #[test]
@@ -196,7 +221,7 @@ mod tests {
         assert_eq!(
             said(0),
             "a.yaml: document 1, line 1: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\" \
-             (name \"door\"): this cluster does not support that kind"
+             (name \"door\"): this cluster does not support that kind; if it is a custom kind, install its definition"
         );
         let kept = found[1].as_ref().unwrap();
         assert_eq!((kept.namespace.as_str(), kept.name.as_str()), ("own", "left"));

@@ -2,6 +2,7 @@
 
 mod shape;
 
+use api::typed::OwnerReference;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use shape::Shape;
 
 #[derive(Debug, Args)]
 pub struct Get {
-    /// The resources: KIND, KIND NAME, KIND/NAME, a comma-separated list of kinds, or 'all'.
+    /// The resources: KIND, KIND NAME, KIND/NAME, a comma-separated list of kinds, or a category such as 'all'.
     #[arg(value_name = "RESOURCE")]
     words: Vec<String>,
     #[command(flatten)]
@@ -55,7 +56,7 @@ type Query = (&'static api::Kind, Vec<String>);
 
 impl Get {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let wanted = grouped(resources::resolve(&self.words)?);
+        let wanted = grouped(resources::resolve(client, &self.words).await?);
         if self.watch {
             return match wanted.as_slice() {
                 [(kind, names)] if names.len() < 2 => self.follow(client, kind, names.first()).await,
@@ -168,7 +169,7 @@ impl Get {
         for one in wanted {
             for path in self.paths(one) {
                 match client.get(&path).await {
-                    Ok(mut value) if value["items"].is_array() => {
+                    Ok(mut value) if one.1.is_empty() => {
                         let list = value
                             .get_mut("items")
                             .and_then(Value::as_array_mut)
@@ -292,7 +293,7 @@ impl Get {
 fn grouped(resolved: Vec<(&'static api::Kind, Option<String>)>) -> Vec<Query> {
     let mut wanted: Vec<Query> = Vec::new();
     for (kind, name) in resolved {
-        match wanted.iter_mut().find(|(other, _)| other.kind == kind.kind) {
+        match wanted.iter_mut().find(|(other, _)| *other == kind) {
             Some((_, names)) => names.extend(name),
             None => wanted.push((kind, name.into_iter().collect())),
         }
@@ -331,9 +332,9 @@ fn whole(mut item: Value, kind: &api::Kind) -> Value {
 fn document(object: &Value, format: Format) -> String {
     match format {
         Format::Name => {
-            let name = object["metadata"]["name"].as_str().unwrap_or("");
-            let word = object["kind"].as_str().unwrap_or("");
-            resources::kind(word).map_or_else(|_| name.into(), |kind| resources::title(kind, name)) + "\n"
+            let text = |pointer| object.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+            let group = text("/apiVersion").split_once('/').map(|(group, _)| format!(".{group}"));
+            format!("{}{}/{}\n", text("/kind").to_lowercase(), group.unwrap_or_default(), text("/metadata/name"))
         }
         Format::Yaml => output::yaml(object),
         Format::Json | Format::Wide => output::json(object),
@@ -356,10 +357,11 @@ impl Events {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let kind = resources::kind("events")?;
         let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
-        let mut path = kind.path(namespace);
+        let (mut path, mut subject) = (kind.path(namespace), None);
         if let Some(of) = &self.of {
-            let resolved = resources::resolve(std::slice::from_ref(of))?;
+            let resolved = resources::resolve(client, std::slice::from_ref(of)).await?;
             for (kind, name) in resolved {
+                subject = Some(kind);
                 let selector = format!(
                     "involvedObject.kind={},involvedObject.name={}",
                     kind.kind,
@@ -371,6 +373,10 @@ impl Events {
         let mut table = client
             .table(&format!("{path}{}includeObject=Object", if path.contains('?') { "&" } else { "?" }))
             .await?;
+        if let (Some(kind), Some(rows)) = (subject, table.get_mut("rows").and_then(Value::as_array_mut)) {
+            // The selector also matches a kind of the same name in another group.
+            rows.retain(|row| OwnerReference::new(&row["object"]["involvedObject"]).is(kind));
+        }
         sort_by_time(&mut table);
         output::print(&output::table(&table, false, self.all_namespaces));
         Ok(())
@@ -402,7 +408,7 @@ mod tests {
     #[test]
     fn names_of_one_kind_share_a_table_and_mixed_kinds_are_prefixed() {
         let words: Vec<String> = ["pod/a", "svc/x", "pod/b"].map(String::from).into();
-        let wanted = grouped(resources::resolve(&words).unwrap());
+        let wanted = grouped(resources::resolve_in(&Default::default(), &words).unwrap());
         assert_eq!(wanted[0].1, ["a", "b"]);
         let mut table =
             json!({"columnDefinitions": [{"name": "Name", "priority": 0}], "rows": [{"cells": ["a"]}]});

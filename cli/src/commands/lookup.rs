@@ -6,7 +6,8 @@ use api::kinds::{KINDS, Kind};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{CommandError, resources};
+use super::CommandError;
+use super::resources::{self, Target};
 use crate::client::{Client, escape};
 
 /// Kinds that controllers create, usually with their owner's name.
@@ -15,18 +16,16 @@ const DERIVED: [&str; 5] = ["Endpoints", "EndpointSlice", "Event", "ReplicaSet",
 /// An error message lists at most this many kinds.
 const MAX_LISTED_KINDS: usize = 5;
 
-/// A kind and an object's name. No name means all objects of the kind.
-type Target = (&'static Kind, Option<String>);
-
-/// Like `resources::resolve`, but if the first argument is not a kind, all arguments are names of candidate kinds.
+/// Like `resources::resolve`, but if the first argument is not a kind, all arguments are names of built-in candidate kinds.
 pub async fn resolve(
     client: &Client,
     namespace: &str,
     arguments: &[String],
     is_candidate: fn(&Kind) -> bool,
 ) -> Result<Vec<Target>, CommandError> {
-    let unknown = match (resources::resolve(arguments), arguments.first()) {
-        (Err(error), Some(first)) if !first.contains(['/', ',']) && resources::kind(first).is_err() => error,
+    let discovered = resources::discover(client, arguments).await?;
+    let unknown = match (resources::resolve_in(&discovered, arguments), arguments.first()) {
+        (Err(error), Some(first)) if !first.contains(['/', ',']) => error,
         (resolved, _) => return resolved,
     };
     let kinds: Vec<&'static Kind> =
@@ -34,7 +33,7 @@ pub async fn resolve(
     let mut targets = Vec::new();
     for name in arguments {
         match kinds_with_name(client, namespace, name, &kinds).await?.as_slice() {
-            [] if resources::similar_kind(name).is_some() => return Err(unknown),
+            [] if resources::similar_kind(&discovered, name).is_some() => return Err(unknown),
             [] => {
                 let known: Vec<&str> = kinds.iter().map(|kind| kind.singular).collect();
                 let known = if known.len() > MAX_LISTED_KINDS { "object".into() } else { known.join(", ") };

@@ -4,14 +4,24 @@ use api::Object;
 use api::kinds::{KINDS, Kind};
 
 use super::CommandError;
+use super::discovery::Discovered;
 use super::parser::nearest;
 use crate::client::Client;
 
-/// Looks up a kind by any of its names. The error suggests valid ones.
+/// A kind and an object's name. No name means all objects of the kind.
+pub type Target = (&'static Kind, Option<String>);
+
+/// Looks up a built-in kind by any of its names. The error suggests valid ones.
 pub fn kind(word: &str) -> Result<&'static Kind, CommandError> {
-    Kind::by_user_word(word).ok_or_else(|| {
-        let known: Vec<&str> = KINDS.iter().map(|row| row.plural).collect();
-        CommandError::Usage(match similar_kind(word) {
+    kind_in(&Discovered::default(), word)
+}
+
+pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, CommandError> {
+    discovered.find(word).ok_or_else(|| {
+        let custom = discovered.custom().map(|kind| discovered.word_for(kind));
+        let mut known: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
+        known.extend(custom.filter(|word| Kind::by_user_word(word).is_none()));
+        CommandError::Usage(match similar_kind(discovered, word) {
             Some(near) => format!("unknown kind \"{word}\": did you mean {near}?"),
             None => format!("unknown kind \"{word}\"; supported kinds: {}", known.join(", ")),
         })
@@ -19,12 +29,33 @@ pub fn kind(word: &str) -> Result<&'static Kind, CommandError> {
 }
 
 /// The kind that `word` is probably a typo of.
-pub fn similar_kind(word: &str) -> Option<&'static str> {
-    nearest(word, KINDS.iter().flat_map(|row| [row.plural, row.singular]))
+pub fn similar_kind(discovered: &Discovered, word: &str) -> Option<&'static str> {
+    nearest(word, KINDS.iter().chain(discovered.custom()).flat_map(|row| [row.plural, row.singular]))
 }
 
-/// Pairs each kind with each given name. No name means all objects of the kind.
-pub fn resolve(words: &[String]) -> Result<Vec<(&'static Kind, Option<String>)>, CommandError> {
+/// Fetches the custom kinds, unless the arguments name only built-in ones.
+pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, CommandError> {
+    let none = Discovered::default();
+    let kinds: Vec<&str> = match words.first() {
+        Some(first) if first.contains('/') => words.iter().filter_map(|word| Some(word.split_once('/')?.0)).collect(),
+        first => first.into_iter().flat_map(|list| list.split(',')).collect(),
+    };
+    let Some(unknown) = kinds.into_iter().find(|word| *word != "all" && Kind::by_user_word(word).is_none()) else {
+        return Ok(none);
+    };
+    match Discovered::fetch(client).await {
+        // A typo is reported even without a cluster.
+        Err(error) if error.is_unreachable() && similar_kind(&none, unknown).is_some() => Ok(none),
+        discovered => Ok(discovered?),
+    }
+}
+
+/// Pairs each kind with each given name.
+pub async fn resolve(client: &Client, words: &[String]) -> Result<Vec<Target>, CommandError> {
+    resolve_in(&discover(client, words).await?, words)
+}
+
+pub fn resolve_in(discovered: &Discovered, words: &[String]) -> Result<Vec<Target>, CommandError> {
     let Some((first, names)) = words.split_first() else {
         return Err(CommandError::Usage("specify a kind, for example 'pods' or 'pod/web'".into()));
     };
@@ -35,14 +66,19 @@ pub fn resolve(words: &[String]) -> Result<Vec<(&'static Kind, Option<String>)>,
                 let (kind_word, name) = word.split_once('/').ok_or_else(|| {
                     CommandError::Usage(format!("\"{word}\": use KIND/NAME for each resource"))
                 })?;
-                Ok((kind(kind_word)?, Some(name.to_string())))
+                Ok((kind_in(discovered, kind_word)?, Some(name.to_string())))
             })
             .collect();
     }
-    let kinds: Vec<&'static Kind> = match first.as_str() {
-        "all" => KINDS.iter().filter(|row| row.categories.contains(&"all")).collect(),
-        list => list.split(',').map(kind).collect::<Result<_, _>>()?,
-    };
+    let mut kinds = Vec::new();
+    for word in first.split(',') {
+        let category = discovered.category(word);
+        match word {
+            "all" => kinds.extend(KINDS.iter().filter(|row| row.categories.contains(&"all"))),
+            _ if category.is_empty() || !discovered.matching(word).is_empty() => kinds.push(kind_in(discovered, word)?),
+            _ => kinds.extend(category),
+        }
+    }
     if names.is_empty() {
         return Ok(kinds.into_iter().map(|kind| (kind, None)).collect());
     }
@@ -89,6 +125,26 @@ pub fn name_with_selector() -> CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn resolve(words: &[String]) -> Result<Vec<Target>, CommandError> {
+        resolve_in(&crate::commands::discovery::tests::sample(), words)
+    }
+
+    #[test]
+    fn custom_kinds_have_categories_and_suggestions() {
+        assert_eq!(resolved(&["po,toys"]), ["Pod", "Widget", "Service"].map(|kind| (kind.into(), None)));
+        assert!(resolve(&["wigdets".into()]).unwrap_err().to_string().ends_with("did you mean widgets?"));
+    }
+
+    #[tokio::test]
+    async fn built_in_words_need_no_request() {
+        let client = Client::remote(Err("no cluster".into()));
+        for line in ["all", "po,deployments.apps widget", "svc/a crd/b", "issuers"] {
+            let words: Vec<String> = line.split(' ').map(String::from).collect();
+            assert!(super::resolve(&client, &words).await.is_ok(), "{line}");
+        }
+        assert_eq!(super::resolve(&client, &["widgets".into()]).await.unwrap_err().to_string(), "no cluster");
+    }
 
     fn resolved(words: &[&str]) -> Vec<(String, Option<String>)> {
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();

@@ -42,7 +42,10 @@ impl Scale {
         for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, scalable).await? {
             let name =
                 name.ok_or_else(|| CommandError::Usage("specify the workload to scale: KIND/NAME".into()))?;
-            if !scalable(kind) {
+            if !scalable(kind) && kind.is_custom() {
+                let why = format!("{} cannot be scaled: their definition has no scale subresource", kind.resource());
+                return Err(CommandError::Usage(why));
+            } else if !scalable(kind) {
                 let why = format!(
                     "{} cannot be scaled: only deployments, replicasets and statefulsets can",
                     kind.plural
@@ -289,12 +292,12 @@ impl Target {
     /// Fetches the selected workloads. A kind without a name selects all of that kind.
     async fn find(&self, client: &Client) -> Result<Vec<Workload>, CommandError> {
         let mut found = Vec::new();
-        let rolls_out = |kind: &Kind| matches!(kind.kind, "Deployment" | "StatefulSet" | "DaemonSet");
+        let rolls_out = |kind: &Kind| !kind.is_custom() && matches!(kind.kind, "Deployment" | "StatefulSet" | "DaemonSet");
         for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, rolls_out).await? {
             if !rolls_out(kind) {
                 let why = format!(
                     "{} do not support rollouts; only deployments, statefulsets and daemonsets do",
-                    kind.plural
+                    if kind.is_custom() { kind.resource() } else { kind.plural.into() }
                 );
                 return Err(CommandError::Usage(why));
             }

@@ -57,6 +57,9 @@ impl Set {
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
             let place = PLACES.iter().find(|place| object.pointer(&format!("{place}/containers")).is_some());
             let refused = |why: String| CommandError::Conflict(format!("{title}: {why}"));
+            if kind.is_custom() {
+                return Err(refused("'skein set' supports only built-in workloads: use 'skein edit' or 'skein patch'".into()));
+            }
             let place = place.ok_or_else(|| refused("it has no containers".into()))?;
             let spec = object.pointer(place).unwrap_or(&Value::Null);
             let changes = match &self {

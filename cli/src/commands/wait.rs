@@ -122,7 +122,8 @@ impl Wait {
         typed: &[String],
     ) -> Result<Vec<(&'static Kind, String)>, CommandError> {
         // An object that does not exist yet, or no longer exists, cannot be looked up.
-        if let (Expectation::Created | Expectation::Deleted, Ok(named)) = (wanted, resources::resolve(typed))
+        if matches!(wanted, Expectation::Created | Expectation::Deleted)
+            && let Ok(named) = resources::resolve(client, typed).await
             && let Some(named) = named.into_iter().map(|(kind, name)| Some((kind, name?))).collect()
         {
             return Ok(named);

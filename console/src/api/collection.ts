@@ -5,7 +5,7 @@ import { sleep, Store, useStore } from "../store";
 import { generation } from "./connection";
 import { ApiError, codeOf, lineSplitter, messageOf, request, stream } from "./http";
 import { collectionPath, type Resource } from "./resources";
-import type { ApiObject } from "./types";
+import type { ApiObject, Cell } from "./types";
 
 const PAGE = "1000";
 const BATCH_MS = 200;
@@ -29,15 +29,23 @@ export interface Filter {
   namespace?: string;
   labelSelector?: string;
   fieldSelector?: string;
+  /** Reads only the metadata and the printed columns. */
+  asTable?: boolean;
 }
 
-interface List<T> {
+interface Table<T> {
+  /** A watch sends them only once. */
+  columnDefinitions?: Cell["column"][] | null;
+  rows?: { cells: Cell["value"][]; object: T }[] | null;
+}
+
+interface List<T> extends Table<T> {
   metadata: { resourceVersion: string; continue?: string };
-  items: T[];
+  items?: T[];
 }
 
 type WatchEvent<T> =
-  | { type: "ADDED" | "MODIFIED" | "DELETED" | "BOOKMARK"; object: T }
+  | { type: "ADDED" | "MODIFIED" | "DELETED" | "BOOKMARK"; object: T & Table<T> }
   | { type: "ERROR"; object: { code: number; message: string } };
 
 /** The collections that are interrupted. */
@@ -49,6 +57,7 @@ class Collection<T extends ApiObject> {
   readonly snapshot = new Store<Snapshot<T>>({ items: [], state: "loading" });
   private objects = new Map<string, T>();
   private version = "";
+  private columns: Cell["column"][] = [];
   private users = 0;
   private attempt?: AbortController;
   private batch?: ReturnType<typeof setTimeout>;
@@ -99,8 +108,9 @@ class Collection<T extends ApiObject> {
   }
 
   private path(parameters: Record<string, string>) {
-    const { namespace, labelSelector = "", fieldSelector = "" } = this.filter;
-    const query = Object.entries({ labelSelector, fieldSelector, ...parameters }).filter(([, value]) => value);
+    const { namespace, labelSelector = "", fieldSelector = "", asTable } = this.filter;
+    const includeObject = asTable ? "Metadata" : "";
+    const query = Object.entries({ labelSelector, fieldSelector, includeObject, ...parameters }).filter(([, value]) => value);
     return `${collectionPath(this.resource, namespace)}?${new URLSearchParams(query)}`;
   }
 
@@ -109,7 +119,7 @@ class Collection<T extends ApiObject> {
     let next = "";
     do {
       const list: List<T> = await request(this.path({ limit: PAGE, continue: next }), { signal });
-      for (const object of list.items) objects.set(object.metadata.uid, this.normalize(object));
+      for (const object of list.items ?? this.rowsOf(list)) objects.set(object.metadata.uid, this.normalize(object));
       next = list.metadata.continue ?? "";
       this.version = list.metadata.resourceVersion;
     } while (next);
@@ -136,9 +146,24 @@ class Collection<T extends ApiObject> {
     if (type === "ERROR") throw new ApiError(object.code, object.message);
     this.version = object.metadata.resourceVersion;
     if (type === "BOOKMARK") return;
-    if (type === "DELETED") this.objects.delete(object.metadata.uid);
-    else this.objects.set(object.metadata.uid, this.normalize(object));
+    for (const one of this.filter.asTable ? this.rowsOf(object) : [object]) {
+      this.version = one.metadata.resourceVersion;
+      if (type === "DELETED") this.objects.delete(one.metadata.uid);
+      else this.objects.set(one.metadata.uid, this.normalize(one));
+    }
     this.batch ??= setTimeout(() => this.publish("live"), BATCH_MS);
+  }
+
+  private rowsOf({ columnDefinitions, rows }: Table<T>): T[] {
+    if (columnDefinitions?.length) this.columns = columnDefinitions;
+    const { apiVersion, kind } = this.resource;
+    const received = Date.now();
+    return (rows ?? []).map(({ cells, object }) => ({
+      ...object,
+      apiVersion,
+      kind,
+      cells: this.columns.map((column, index) => ({ column, value: cells[index] ?? null, received })),
+    }));
   }
 
   /** A list's items have no kind. */
@@ -168,7 +193,7 @@ class Collection<T extends ApiObject> {
 
 function sharedCollection<T extends ApiObject>(resource: Resource<T>, filter: Filter) {
   const scope = resource.namespaced ? filter.namespace : "";
-  const key = [resource.plural, scope, filter.labelSelector, filter.fieldSelector].join("\n");
+  const key = [collectionPath(resource, scope), filter.labelSelector, filter.fieldSelector, filter.asTable].join("\n");
   const collection = (collections.get(key) as Collection<T> | undefined) ?? new Collection(key, resource, filter);
   collections.set(key, collection);
   return collection;

@@ -1,4 +1,4 @@
-// The resources that the console reads. The server forwards only these (cli/src/commands/console/routes.rs).
+// The built-in resources that the console reads. The server forwards no others (cli/src/commands/console/routes.rs).
 
 import type * as api from "./types";
 
@@ -32,14 +32,25 @@ export const JOBS = resource<api.Workload>("batch/v1", "Job");
 export const CRON_JOBS = resource<api.Workload>("batch/v1", "CronJob");
 export const ENDPOINT_SLICES = resource<api.EndpointSlice>("discovery.k8s.io/v1", "EndpointSlice");
 export const INGRESSES = resource<api.Ingress>("networking.k8s.io/v1", "Ingress");
+export const DEFINITIONS = resource("apiextensions.k8s.io/v1", "CustomResourceDefinition", false);
 export const NETWORKS = resource<api.Network>("skein.dev/v1", "Network", false);
 export const ADDRESS_POOLS = resource<api.AddressPool>("skein.dev/v1", "AddressPool", false);
 export const IMAGES = resource<api.Image>("skein.dev/v1", "Image", false);
 
 export const WORKLOADS = [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, REPLICA_SETS, JOBS, CRON_JOBS];
 
-export function groupOf({ apiVersion }: Resource) {
+export function groupOf({ apiVersion }: { apiVersion: string }) {
   return apiVersion.split("/").at(-2) ?? "";
+}
+
+export interface KindReference {
+  apiVersion?: string;
+  kind?: string;
+}
+
+/** A custom kind may be named like a built-in one. A reference without a version matches by name. */
+export function refersTo({ apiVersion, kind }: KindReference, resource: { apiVersion: string; kind: string }) {
+  return kind === resource.kind && (!apiVersion || groupOf({ apiVersion }) === groupOf(resource));
 }
 
 export function collectionPath(resource: Resource, namespace = "") {

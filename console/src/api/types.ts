@@ -2,8 +2,19 @@
 
 export type Labels = Record<string, string>;
 
+/** A value in one of the columns that the API prints for a kind. */
+export interface Cell {
+  column: { name: string; type: string; priority?: number };
+  value: string | number | boolean | null;
+  /** When it arrived, in milliseconds. */
+  received: number;
+}
+
 export interface ApiObject {
+  apiVersion: string;
   kind: string;
+  /** Only in a collection that is read as a table, whose objects have only metadata. */
+  cells?: Cell[];
   metadata: {
     name: string;
     namespace?: string;
@@ -14,13 +25,13 @@ export interface ApiObject {
     deletionTimestamp?: string;
     labels?: Labels;
     annotations?: Labels;
-    ownerReferences?: { kind: string; name: string; uid: string; controller?: boolean }[];
+    ownerReferences?: { apiVersion: string; kind: string; name: string; uid: string; controller?: boolean }[];
     managedFields?: unknown;
   };
 }
 
 export interface Autoscaler extends ApiObject {
-  spec: { scaleTargetRef: { kind: string; name: string }; minReplicas?: number; maxReplicas: number };
+  spec: { scaleTargetRef: { apiVersion?: string; kind: string; name: string }; minReplicas?: number; maxReplicas: number };
 }
 
 export interface Condition {
@@ -196,7 +207,7 @@ export interface Event extends ApiObject {
   count?: number;
   lastTimestamp?: string | null;
   eventTime?: string | null;
-  involvedObject: { kind?: string; namespace?: string; name?: string };
+  involvedObject: { apiVersion?: string; kind?: string; namespace?: string; name?: string };
 }
 
 export interface Member {

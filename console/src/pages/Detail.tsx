@@ -3,7 +3,7 @@
 import type { ComponentChildren } from "preact";
 import { useRef } from "preact/hooks";
 import { useCollection } from "../api/collection";
-import { EVENTS, type Resource } from "../api/resources";
+import { EVENTS, refersTo, type Resource } from "../api/resources";
 import type { ApiObject } from "../api/types";
 import { capitalize } from "../model/format";
 import { controllerOf, type Health } from "../model/health";
@@ -39,7 +39,7 @@ export function Detail<T extends ApiObject>({ resource, route, section, view }: 
   const isDeleted = state === "live" && items.length === 0;
   const trail = (
     <>
-      <a href={`#/${section}`}>{capitalize(section)}</a> / {namespace && `${namespace} / `}
+      <a href={`#/${section}`}>{section.includes(".") ? section : capitalize(section)}</a> / {namespace && `${namespace} / `}
       {resource.kind}
     </>
   );
@@ -81,7 +81,7 @@ export function Detail<T extends ApiObject>({ resource, route, section, view }: 
         {Object.keys(tabs).map((one) => (
           <a
             key={one}
-            href={`${href(resource.kind, route)}/${one.toLowerCase()}`}
+            href={`${href(resource, route)}/${one.toLowerCase()}`}
             aria-current={one === title ? "page" : undefined}
           >
             {one}
@@ -102,13 +102,16 @@ function commonFacts(object: ApiObject) {
   const { namespace, creationTimestamp, labels } = object.metadata;
   const owner = controllerOf(object);
   return {
-    [owner?.kind ?? "Owner"]: owner && <Link kind={owner.kind} namespace={namespace} name={owner.name} />,
+    [owner?.kind ?? "Owner"]: owner && <Link {...owner} namespace={namespace} />,
     Created: <Age since={creationTimestamp} suffix="ago" />,
     Labels: labelChips(labels),
   };
 }
 
-function ObjectEvents({ object: { kind, metadata } }: { object: ApiObject }) {
+function ObjectEvents({ object }: { object: ApiObject }) {
+  const { kind, metadata } = object;
   const fieldSelector = `involvedObject.kind=${kind},involvedObject.name=${metadata.name}`;
-  return <EventTable source={useCollection(EVENTS, { namespace: metadata.namespace, fieldSelector })} />;
+  const events = useCollection(EVENTS, { namespace: metadata.namespace, fieldSelector });
+  const items = events.items.filter(({ involvedObject }) => refersTo(involvedObject, object));
+  return <EventTable source={{ ...events, items }} />;
 }

@@ -12,6 +12,7 @@ import {
   labelSelector,
   objectPath,
   REPLICA_SETS,
+  refersTo,
   type Resource,
   STATEFUL_SETS,
   WORKLOADS,
@@ -110,7 +111,7 @@ function Scale({ resource, workload }: Props) {
 
 function AutoscalerWarning({ resource, workload: { metadata } }: Props) {
   const autoscaler = useCollection(AUTOSCALERS, { namespace: metadata.namespace }).items.find(
-    ({ spec: { scaleTargetRef } }) => scaleTargetRef.kind === resource.kind && scaleTargetRef.name === metadata.name,
+    ({ spec: { scaleTargetRef } }) => refersTo(scaleTargetRef, resource) && scaleTargetRef.name === metadata.name,
   );
   if (!autoscaler) return null;
   const { minReplicas = 1, maxReplicas } = autoscaler.spec;

@@ -1,7 +1,7 @@
 // The list of workloads of all kinds.
 
 import { combine, useCollection } from "../api/collection";
-import { CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, REPLICA_SETS, STATEFUL_SETS } from "../api/resources";
+import { CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, refersTo, REPLICA_SETS, STATEFUL_SETS, WORKLOADS } from "../api/resources";
 import type { Template, Workload } from "../api/types";
 import { shortImage } from "../model/format";
 import { controllerOf, progress, workloadHealth } from "../model/health";
@@ -9,6 +9,12 @@ import { scope } from "../router";
 import { useStore } from "../store";
 import { Meter, Page } from "../ui/basics";
 import { AGE, byUid, type Column, NAME, NAMESPACE, statusColumn, Table } from "../ui/Table";
+
+/** A workload that a custom object controls has no other row to stand for it. */
+function isTopLevel(workload: Workload) {
+  const owner = controllerOf(workload);
+  return !owner || !WORKLOADS.some((resource) => refersTo(owner, resource));
+}
 
 /** Omits those that belong to another workload. */
 export function useWorkloads(namespace: string) {
@@ -20,7 +26,7 @@ export function useWorkloads(namespace: string) {
     useCollection(JOBS, { namespace }),
     useCollection(CRON_JOBS, { namespace }),
   ]);
-  return { ...all, items: all.items.filter((workload) => !controllerOf(workload)) };
+  return { ...all, items: all.items.filter(isTopLevel) };
 }
 
 export const templateOf = ({ spec }: Workload) => spec.template ?? spec.jobTemplate?.spec.template;

@@ -179,8 +179,8 @@ export const NAME: Column<ApiObject> = {
   title: "Name",
   essential: true,
   value: ({ metadata }) => metadata.name,
-  render: ({ kind, metadata }) => {
-    const address = href(kind, metadata);
+  render: ({ apiVersion, kind, metadata }) => {
+    const address = href({ apiVersion, kind }, metadata);
     return address ? <a href={address}>{metadata.name}</a> : metadata.name;
   },
 };

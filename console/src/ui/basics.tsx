@@ -2,6 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect } from "preact/hooks";
+import type { KindReference } from "../api/resources";
 import type { Labels } from "../api/types";
 import { capitalize, duration } from "../model/format";
 import type { Health, Tone } from "../model/health";
@@ -105,12 +106,13 @@ export function labelChips(labels: Labels = {}) {
 
 /** An object's name, as a link if its kind has a page. */
 export function Link({
+  apiVersion,
   kind,
   namespace,
   name,
   children,
-}: Children & { kind?: string; namespace?: string; name?: string }) {
-  const address = name && href(kind, { namespace, name });
+}: Children & KindReference & { namespace?: string; name?: string }) {
+  const address = name && href({ apiVersion, kind }, { namespace, name });
   return address ? <a href={address}>{children ?? name}</a> : <>{children ?? name}</>;
 }
 

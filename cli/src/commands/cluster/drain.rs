@@ -6,6 +6,7 @@ use agent::clock;
 use agent::copies::{CopyFailure, DrainProgress};
 use clap::Args;
 use hyper::Method;
+use api::typed::{DaemonSet, OwnerReference};
 use serde_json::{Value, json};
 
 use crate::client::Client;
@@ -95,7 +96,7 @@ pub(super) async fn mark(client: &Client, name: &str, drained: bool) -> Result<(
 pub(super) async fn pods_of(client: &Client, name: &str) -> Result<Vec<Value>, CommandError> {
     let list = client.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}")).await?;
     let mut pods = list["items"].as_array().cloned().unwrap_or_default();
-    let belongs = |owner: &Value| owner["controller"] == true && owner["kind"] == "DaemonSet";
+    let belongs = |owner: &Value| owner["controller"] == true && OwnerReference::new(owner).is(DaemonSet::KIND);
     pods.retain(|pod| !pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(belongs));
     Ok(pods)
 }

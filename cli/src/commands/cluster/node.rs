@@ -5,6 +5,7 @@ use agent::start::reset::{self, ResetError};
 use api::skein_v1::{EvictionResumed, LocatedNode, NodeData};
 use clap::Subcommand;
 use hyper::Method;
+use api::typed::{Job, OwnerReference, StatefulSet};
 use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 
@@ -188,7 +189,7 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
 fn runs_at_most_once(pod: &Value) -> bool {
     let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
-        && owners.any(|owner| matches!(owner["kind"].as_str(), Some("StatefulSet" | "Job")))
+        && owners.any(|owner| [StatefulSet::KIND, Job::KIND].iter().any(|kind| OwnerReference::new(owner).is(kind)))
 }
 
 /// Tries every address, and then fails if any had no node.

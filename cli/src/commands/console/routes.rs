@@ -3,6 +3,8 @@
 //! A proxied pod's content must never be served from the console's origin, and a session must not be able to
 //! fetch credentials that outlive it.
 
+use crate::commands::discovery;
+
 /// How a request is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
@@ -16,6 +18,7 @@ pub enum Transport {
 /// Collections that are listed and watched, in one namespace or in all.
 const COLLECTIONS: &[(&str, &str)] = &[
     ("/api/v1", "events|namespaces|nodes|persistentvolumeclaims|persistentvolumes|pods|services"),
+    ("/apis/apiextensions.k8s.io/v1", "customresourcedefinitions"),
     ("/apis/apps/v1", "controllerrevisions|daemonsets|deployments|replicasets|statefulsets"),
     ("/apis/autoscaling/v2", "horizontalpodautoscalers"),
     ("/apis/batch/v1", "cronjobs|jobs"),
@@ -26,7 +29,7 @@ const COLLECTIONS: &[(&str, &str)] = &[
 
 /// Methods and paths. `*` is a name, and `|` separates alternatives. `WEBSOCKET` stands for an upgraded GET.
 const ROUTES: &[(&str, &str, Transport)] = &[
-    ("GET", "/version", Transport::Request),
+    ("GET", "/apis|version", Transport::Request),
     ("GET", "/skein/v1/cluster|history|failover", Transport::Request),
     ("GET", "/skein/v1/nodes/*/usage", Transport::Request),
     ("GET", "/skein/v1/containers/*/*/usage", Transport::Request),
@@ -45,7 +48,7 @@ pub fn find(method: &str, path: &str) -> Option<Transport> {
     let is_collection = COLLECTIONS.iter().any(|(prefix, plurals)| {
         matches(&format!("{prefix}/{plurals}"), path)
             || matches(&format!("{prefix}/namespaces/*/{plurals}"), path)
-    });
+    }) || is_custom_collection(path);
     match method {
         "GET" if is_collection => Some(Transport::Request),
         "WEBSOCKET" if is_collection => Some(Transport::Stream),
@@ -55,6 +58,23 @@ pub fn find(method: &str, path: &str) -> Option<Transport> {
                 .find(|(methods, pattern, _)| is_among(methods, method) && matches(pattern, path))
                 .map(|route| route.2)
         }
+    }
+}
+
+fn is_custom_collection(path: &str) -> bool {
+    let parts: Vec<&str> = path.split('/').collect();
+    (matches("/apis/*/*/*", path) || matches("/apis/*/*/namespaces/*/*", path))
+        && api::definitions::may_define(parts[2], parts[parts.len() - 1])
+}
+
+/// The format to request. A WebSocket cannot set headers, so a page asks for a table by its `includeObject` parameter.
+pub fn accept(target: &str) -> &'static str {
+    match target.split_once('?') {
+        None if target == discovery::PATH => discovery::ACCEPT,
+        Some((_, query)) if query.split('&').any(|pair| pair.starts_with("includeObject=")) => {
+            "application/json;as=Table;v=v1;g=meta.k8s.io"
+        }
+        _ => "application/json",
     }
 }
 
@@ -87,6 +107,8 @@ mod tests {
         assert_eq!(find("WEBSOCKET", "/api/v1/namespaces/a/pods/proxy/log"), Some(Transport::Stream));
         assert_eq!(find("WEBSOCKET", "/skein/v1/exec/a/web-0.b"), Some(Transport::Terminal));
         assert_eq!(find("POST", "/api/v1/namespaces/a/pods"), None);
+        assert_eq!(find("WEBSOCKET", "/apis/a.test/v1/namespaces/a/users"), Some(Transport::Stream));
+        assert_eq!(find("DELETE", "/apis/a.test/v1/users"), None);
     }
 
     #[test]
@@ -104,6 +126,10 @@ mod tests {
             "/api/v1/secrets",
             "/api/v1/namespaces/a/serviceaccounts/b/token",
             "/apis/skein.dev/v1/users",
+            "/apis/skein.dev/v2/users",
+            "/apis/rbac.authorization.k8s.io/v1/namespaces/a/roles",
+            "/apis/a.test/v1/namespaces/a/pods/b/proxy",
+            "/apis/a.test/../skein.dev",
             "/skein/v1/nodes/a%2Fb/usage",
             "/skein/v1/port-forward/a/b",
             "/skein/v1/kubeconfig",

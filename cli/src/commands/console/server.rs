@@ -137,7 +137,8 @@ impl Server {
             return Ok(failure(StatusCode::PAYLOAD_TOO_LARGE, "the request is larger than 3 MiB"));
         };
         let media = head.headers.get(CONTENT_TYPE).cloned().unwrap_or(HeaderValue::from_static(JSON));
-        let request = client::build(head.method, target).header(ACCEPT, JSON).header(CONTENT_TYPE, media);
+        let request = client::build(head.method, target).header(ACCEPT, routes::accept(target));
+        let request = request.header(CONTENT_TYPE, media);
         let request = request.body(full(body.to_bytes()));
         let request = request.map_err(|error| ClientError::Broken(error.to_string()))?;
         let (head, body) = self.client.send(request).await?.into_parts();

@@ -10,7 +10,7 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use hyper::header::{ACCEPT, CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role};
 
-use super::routes::Transport;
+use super::routes::{self, Transport};
 use crate::client::{self, Body, Client, ClientError, full, start};
 
 /// RFC 6455, section 1.3.
@@ -77,7 +77,8 @@ pub fn accept(
 }
 
 async fn body(client: &Client, target: &str, output: &mut Output) -> Result<i32, ClientError> {
-    let request = client::build(Method::GET, target).body(full("")).map_err(broken)?;
+    let request = client::build(Method::GET, target).header(ACCEPT, routes::accept(target));
+    let request = request.body(full("")).map_err(broken)?;
     let mut body = client.send(request).await?.into_body();
     send_json(output, json!({"open": true})).await?;
     while let Some(frame) = body.frame().await {

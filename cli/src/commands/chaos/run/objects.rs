@@ -215,7 +215,7 @@ impl Objects {
                 "tolerations": [{"operator": "Exists"}], "containers": [container],
             }}},
         });
-        let prober = files::only(&manifest.to_string(), &self.scope)?;
+        let prober = files::only(&manifest.to_string(), &self.scope, None)?;
         Applier::dry().apply(client, &prober).await?;
         let text = format!("Those pods run {image}, as {}", title(&prober));
         self.prober = Some(prober);

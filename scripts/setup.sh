@@ -14,7 +14,7 @@
 #   scripts/setup.sh vm          and QEMU, for checks on whole machines (vm-arm64: also for arm64 machines)
 #   scripts/setup.sh clients     and the clients of other people that speak to a cluster: kubectl, Python's, Rust's
 #   scripts/setup.sh parity      and what bench-api installs, with PyYAML, for the differential test of the API
-#   scripts/setup.sh programs    and Traefik, Prometheus and Patroni, which a test runs in pods (needs micromamba)
+#   scripts/setup.sh programs    and Helm, and Traefik, Prometheus and Patroni, which a test runs in pods (needs micromamba)
 #
 # Made for Debian 12 and newer. Tools that are not Debian packages go to .cache/tools. No service of an installed package
 # is started or enabled. The environment for later commands is written to .cache/env.
@@ -71,6 +71,7 @@ APISERVER_ETCD=3.4.16
 TRAEFIK=3.7.1
 PROMETHEUS=2.34.0
 PATRONI=4.1.5
+HELM=4.2.0
 
 tools=$PWD/.cache/tools
 export PATH=$tools/bin:$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
@@ -217,6 +218,7 @@ apiserver() { conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISER
 # Patroni's libraries come with the test's image.
 programs() {
     conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS"
+    conda_forge helm "kubernetes-helm=$HELM"
     [ ! -d ".cache/programs/patroni/patroni-$PATRONI.dist-info" ] || return 0
     python_environment .cache/python testbed/parity/requirements.txt
     rm -rf .cache/programs/patroni

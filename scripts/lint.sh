@@ -24,6 +24,8 @@ step "python"
 mapfile -t python < <(files '*.py' "${older_python[@]}")
 .cache/python/bin/ruff format --no-cache --config testbed/parity/ruff.toml --check "${python[@]}"
 .cache/python/bin/ruff check --no-cache --config testbed/parity/ruff.toml "${python[@]}"
+# The programs that tests run in pods import libraries that only those pods have.
+mapfile -t python < <(files '*.py' "${older_python[@]}" testbed/programs)
 .cache/python/bin/mypy --strict --cache-dir .cache/mypy "${python[@]}"
 
 step "shell"

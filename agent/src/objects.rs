@@ -5,8 +5,10 @@
 
 pub(crate) mod admission;
 mod budget;
+pub(crate) mod catalog;
 mod change;
 mod create;
+mod definition;
 pub(crate) mod delete;
 pub(crate) mod guards;
 pub(crate) mod holds;
@@ -117,6 +119,7 @@ const MAX_ATTEMPTS: usize = 8;
 pub struct Objects {
     pub store: Store,
     pub keys: KeyAccess,
+    pub catalog: Arc<catalog::Catalog>,
     pub repositories: Arc<dyn Repositories>,
     /// On whose behalf it writes. `None` for the agent itself.
     pub caller: Option<Arc<Caller>>,
@@ -144,7 +147,8 @@ impl Objects {
     pub async fn get(&self, target: Target<'_>, freshness: Freshness) -> Result<Object, ApiError> {
         let view = self.view(freshness).await?;
         let entry = view.get(target.key().as_bytes()).ok_or_else(|| target.not_found())?;
-        self.opener(target.kind).await?.read(entry)
+        let stored = self.opener(target.kind).await?.read(entry)?;
+        self.model(target.kind).await?.present(stored).await
     }
 }
 

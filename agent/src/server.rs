@@ -6,6 +6,7 @@ pub(crate) mod audit;
 mod authentication;
 pub(crate) mod certificates;
 mod conversion;
+mod discovery;
 mod eviction;
 pub(crate) mod http;
 mod impersonation;
@@ -31,7 +32,7 @@ pub(crate) mod watch;
 use std::sync::Arc;
 
 use api::errors::ApiError;
-use api::{discovery, openapi, tables};
+use api::{openapi, tables};
 use hyper::body::Incoming;
 use hyper::{Method, Request};
 
@@ -46,7 +47,7 @@ use crate::metrics::METRICS;
 use crate::node::build::Builder;
 use crate::node::fabric::FabricHandle;
 use crate::node::images::Images;
-use crate::objects::Objects;
+use crate::objects::{Freshness, Objects};
 use crate::recovery::Recovery;
 use crate::server::passwords::Passwords;
 use crate::server::pod_streams::PodAccess;
@@ -86,7 +87,12 @@ pub(crate) async fn answer(
         return readiness::answer(&server.cluster.store, &server.lifecycle, &path).await;
     }
     let (began, mut entry) = (crate::clock::monotonic(), Entry::begin(&server.audit, &request));
-    let wanted = path::parse(&path);
+    let mut wanted = discovery::route(&server.objects, &path);
+    let has_credentials = user.is_some() || request.headers().contains_key(hyper::header::AUTHORIZATION);
+    if has_credentials && discovery::needs_newest_definitions(request.method(), &path, &wanted) {
+        let newest = server.objects.view(Freshness::Linearizable).await;
+        wanted = newest.and_then(|_| discovery::route(&server.objects, &path));
+    }
     let asked =
         Asked::new(request.method(), &path, wanted.as_ref().ok(), &Query::parse(request.uri().query()));
     let [verb, resource] = asked.labels(wanted.as_ref().ok());
@@ -205,21 +211,13 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }
     match wanted {
-        Route::Version => Ok(http::json(200, &discovery::version())),
-        Route::Core if accept.aggregated => Ok(http::discovery(&discovery::aggregated(true))),
-        Route::Groups if accept.aggregated => Ok(http::discovery(&discovery::aggregated(false))),
-        Route::Core => Ok(http::json(200, &discovery::versions())),
-        Route::Groups => Ok(http::json(200, &discovery::group_list())),
-        Route::Group(name) => {
-            discovery::group(&name).map(|body| http::json(200, &body)).ok_or(ApiError::NoSuchPath)
-        }
-        Route::GroupVersion(group, version) => discovery::resource_list(&group, &version)
-            .map(|body| http::json(200, &body))
-            .ok_or(ApiError::NoSuchPath),
-        Route::OpenApiIndex => Ok(http::json(200, &openapi::index())),
-        Route::OpenApi(path) => {
-            openapi::v3(&path).map(|body| http::json(200, body)).ok_or(ApiError::NoSuchPath)
-        }
+        Route::Version => Ok(http::json(200, &api::discovery::version())),
+        Route::Core
+        | Route::Groups
+        | Route::Group(_)
+        | Route::GroupVersion(..)
+        | Route::OpenApiIndex
+        | Route::OpenApi(_) => discovery::answer(objects, wanted, accept).await,
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
         Route::Issuer => Ok(tokens::issuer()),
@@ -252,7 +250,11 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
             (_, Some("proxy")) => proxy::answer(objects, &resource, request).await,
             _ => match resource.kind.newer() {
                 Some(newer) => conversion::answer(objects, resource, newer, accept, request).await,
-                None => resources::answer(objects, resource, accept, request).await,
+                None => {
+                    let deprecation = objects.model(resource.kind).await?.deprecation();
+                    caller.notes().warnings.extend(deprecation);
+                    resources::answer(objects, resource, accept, request).await
+                }
             },
         },
     }

@@ -192,7 +192,7 @@ fn word(shape: &Shape) -> &'static str {
     }
 }
 
-fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &Value) {
+pub(crate) fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &Value) {
     let got = match value {
         Value::Null => "null".to_string(),
         Value::Bool(_) => "a boolean".to_string(),

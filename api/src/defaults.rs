@@ -69,6 +69,7 @@ fn descend(shape: &Shape, value: &mut Value) {
 /// Defaults that depend on other fields of the same type.
 fn computed(type_name: &str, map: &mut Map<String, Value>) {
     match type_name {
+        "apiextensions.v1.CustomResourceDefinitionSpec" => crate::definitions::default_names(map),
         "core.v1.Container" => pull_policy(map),
         // `emptyDir:` without a value is null, which leaves the volume without a source.
         "core.v1.Volume" if map.iter().all(|(field, value)| field == "name" || value.is_null()) => {

@@ -1,38 +1,110 @@
-//! API discovery documents, generated from the table of kinds.
+//! API discovery documents, generated from the built-in and custom kinds.
 
 use serde_json::{Value, json};
 
-use crate::kinds::{KINDS, Kind, METRICS, OLDER, REVIEWS};
+use crate::definitions::preference;
+use crate::kinds::{Kind, builtin};
 
-fn rows() -> impl Iterator<Item = &'static Kind> {
-    KINDS.iter().chain(&REVIEWS).chain(&OLDER).chain(&METRICS)
-}
+/// The served kinds. The order of the groups decides which one an ambiguous name means.
+pub struct Discovery(Vec<&'static Kind>);
 
-/// Groups in the order of the table with their versions, each once, the preferred version first.
-pub(crate) fn groups() -> Vec<(&'static str, &'static str)> {
-    let mut found: Vec<(&str, &str)> = Vec::new();
-    for row in rows() {
-        if !found.contains(&(row.group, row.version)) {
-            found.push((row.group, row.version));
-        }
+impl Discovery {
+    /// The built-in kinds, followed by these. A custom kind replaces the built-in one with the same resource.
+    pub fn with(custom: impl IntoIterator<Item = &'static Kind>) -> Discovery {
+        let mut custom: Vec<&Kind> = custom.into_iter().collect();
+        custom.sort_by_key(|kind| (kind.group, preference(kind.version), kind.plural));
+        let is_replaced =
+            |row: &Kind| custom.iter().any(|kind| (kind.group, kind.plural) == (row.group, row.plural));
+        Discovery(builtin().filter(|row| !is_replaced(row)).chain(custom.iter().copied()).collect())
     }
-    found
-}
 
-pub(crate) fn kinds_of(group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
-    rows().filter(move |row| (row.group, row.version) == (group, version))
-}
-
-/// The names of all groups, each once, with their versions.
-fn versions_by_group() -> Vec<(&'static str, Vec<&'static str>)> {
-    let mut found: Vec<(&str, Vec<&str>)> = Vec::new();
-    for (group, version) in groups() {
-        match found.iter_mut().find(|(name, _)| *name == group) {
-            Some((_, versions)) => versions.push(version),
-            None => found.push((group, vec![version])),
-        }
+    pub(crate) fn kinds_of(&self, group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {
+        self.0.iter().copied().filter(move |row| (row.group, row.version) == (group, version))
     }
-    found
+
+    /// The names of all groups, each with its versions, the preferred one first.
+    fn versions_by_group(&self) -> Vec<(&'static str, Vec<&'static str>)> {
+        let mut found: Vec<(&str, Vec<&str>)> = Vec::new();
+        for Kind { group, version, .. } in &self.0 {
+            match found.iter_mut().find(|(name, _)| name == group) {
+                Some((_, versions)) if versions.contains(version) => {}
+                Some((_, versions)) => versions.push(version),
+                None => found.push((group, vec![version])),
+            }
+        }
+        found
+    }
+
+    /// `/api` or `/apis` in aggregated form (`APIGroupDiscoveryList` v2).
+    pub fn aggregated(&self, core: bool) -> Value {
+        let items: Vec<Value> = self
+            .versions_by_group()
+            .into_iter()
+            .filter(|(group, _)| group.is_empty() == core)
+            .map(|(group, versions)| {
+                let versions = versions.into_iter().map(|version| {
+                    let resources: Vec<Value> =
+                        self.kinds_of(group, version).map(aggregated_resource).collect();
+                    json!({"version": version, "freshness": "Current", "resources": resources})
+                });
+                let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
+                json!({"metadata": metadata, "versions": versions.collect::<Vec<_>>()})
+            })
+            .collect();
+        json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items})
+    }
+
+    /// `/apis` in legacy form.
+    pub fn group_list(&self) -> Value {
+        let groups: Vec<Value> = self
+            .versions_by_group()
+            .into_iter()
+            .filter(|(group, _)| !group.is_empty())
+            .map(|(group, versions)| group_document(group, &versions))
+            .collect();
+        json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
+    }
+
+    /// `/apis/GROUP`, `None` for a group that is not served.
+    pub fn group(&self, name: &str) -> Option<Value> {
+        let mut groups = self.versions_by_group().into_iter();
+        let (group, versions) = groups.find(|(group, _)| *group == name && !group.is_empty())?;
+        let mut document = group_document(group, &versions);
+        document["kind"] = json!("APIGroup");
+        document["apiVersion"] = json!("v1");
+        Some(document)
+    }
+
+    /// `/api/v1` and `/apis/GROUP/VERSION`: the resources of a group version.
+    pub fn resource_list(&self, group: &str, version: &str) -> Option<Value> {
+        self.kinds_of(group, version).next()?;
+        let mut resources = Vec::new();
+        for row in self.kinds_of(group, version) {
+            let mut entry = json!({"name": row.plural, "singularName": row.singular, "namespaced": row.namespaced, "kind": row.kind, "verbs": row.verbs});
+            for (key, list) in [("shortNames", row.short_names), ("categories", row.categories)] {
+                if !list.is_empty() {
+                    entry[key] = json!(list);
+                }
+            }
+            resources.push(entry);
+            for name in row.subresources {
+                let (group, version, kind) = subresource_kind(row, name);
+                let mut entry = json!({
+                    "name": format!("{}/{name}", row.plural), "singularName": "", "namespaced": row.namespaced,
+                    "kind": kind, "verbs": subresource_verbs(name),
+                });
+                if group != row.group {
+                    entry["group"] = json!(group);
+                    entry["version"] = json!(version);
+                }
+                resources.push(entry);
+            }
+        }
+        let group_version = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
+        Some(
+            json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}),
+        )
+    }
 }
 
 fn subresource_kind(row: &Kind, subresource: &str) -> (&'static str, &'static str, &'static str) {
@@ -58,7 +130,7 @@ fn subresource_verbs(subresource: &str) -> &'static [&'static str] {
     }
 }
 
-/// Whether anything can be done that is described like this; `*` stands for all.
+/// Whether a built-in kind has this verb. `*` matches anything.
 pub fn is_served(group: &str, resource: &str, subresource: &str, verb: &str) -> bool {
     let fits = |wanted: &str, found: &str| wanted == "*" || wanted == found;
     let verbs = |row: &'static Kind| -> Vec<&str> {
@@ -69,25 +141,8 @@ pub fn is_served(group: &str, resource: &str, subresource: &str, verb: &str) -> 
             below.flat_map(|name| subresource_verbs(name)).copied().collect()
         }
     };
-    let mut named = rows().filter(|row| fits(group, row.group) && fits(resource, row.plural));
+    let mut named = builtin().filter(|row| fits(group, row.group) && fits(resource, row.plural));
     named.any(|row| verbs(row).iter().any(|found| fits(verb, found)))
-}
-
-/// `/api` or `/apis` in aggregated form (`APIGroupDiscoveryList` v2).
-pub fn aggregated(core: bool) -> Value {
-    let items: Vec<Value> = versions_by_group()
-        .into_iter()
-        .filter(|(group, _)| group.is_empty() == core)
-        .map(|(group, versions)| {
-            let versions = versions.into_iter().map(|version| {
-                let resources: Vec<Value> = kinds_of(group, version).map(aggregated_resource).collect();
-                json!({"version": version, "freshness": "Current", "resources": resources})
-            });
-            let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
-            json!({"metadata": metadata, "versions": versions.collect::<Vec<_>>()})
-        })
-        .collect();
-    json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items})
 }
 
 fn aggregated_resource(row: &'static Kind) -> Value {
@@ -129,57 +184,6 @@ fn group_document(group: &str, versions: &[&str]) -> Value {
     json!({"name": group, "versions": named, "preferredVersion": named.first()})
 }
 
-/// `/apis` in legacy form.
-pub fn group_list() -> Value {
-    let groups: Vec<Value> = versions_by_group()
-        .into_iter()
-        .filter(|(group, _)| !group.is_empty())
-        .map(|(group, versions)| group_document(group, &versions))
-        .collect();
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
-}
-
-/// `/apis/GROUP`, `None` for a group that is not served.
-pub fn group(name: &str) -> Option<Value> {
-    let mut groups = versions_by_group().into_iter();
-    let (group, versions) = groups.find(|(group, _)| *group == name && !group.is_empty())?;
-    let mut document = group_document(group, &versions);
-    document["kind"] = json!("APIGroup");
-    document["apiVersion"] = json!("v1");
-    Some(document)
-}
-
-/// `/api/v1` and `/apis/GROUP/VERSION`: the resources of a group version.
-pub fn resource_list(group: &str, version: &str) -> Option<Value> {
-    groups().into_iter().find(|found| *found == (group, version))?;
-    let mut resources = Vec::new();
-    for row in kinds_of(group, version) {
-        let mut entry = json!({"name": row.plural, "singularName": row.singular, "namespaced": row.namespaced, "kind": row.kind, "verbs": row.verbs});
-        for (key, list) in [("shortNames", row.short_names), ("categories", row.categories)] {
-            if !list.is_empty() {
-                entry[key] = json!(list);
-            }
-        }
-        resources.push(entry);
-        for name in row.subresources {
-            let (group, version, kind) = subresource_kind(row, name);
-            let mut entry = json!({
-                "name": format!("{}/{name}", row.plural), "singularName": "", "namespaced": row.namespaced,
-                "kind": kind, "verbs": subresource_verbs(name),
-            });
-            if group != row.group {
-                entry["group"] = json!(group);
-                entry["version"] = json!(version);
-            }
-            resources.push(entry);
-        }
-    }
-    let group_version = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
-    Some(
-        json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}),
-    )
-}
-
 /// `/version`.
 pub fn version() -> Value {
     json!({
@@ -195,14 +199,14 @@ mod tests {
 
     #[test]
     fn every_kind_is_discovered_both_ways() {
-        for row in rows() {
-            let list = resource_list(row.group, row.version).unwrap();
+        for row in builtin() {
+            let list = Discovery::with([]).resource_list(row.group, row.version).unwrap();
             assert!(
                 list["resources"].as_array().unwrap().iter().any(|entry| entry["name"] == row.plural),
                 "{}",
                 row.kind
             );
-            let text = aggregated(row.group.is_empty()).to_string();
+            let text = Discovery::with([]).aggregated(row.group.is_empty()).to_string();
             assert!(text.contains(&format!("\"resource\":\"{}\"", row.plural)), "{}", row.kind);
         }
     }
@@ -225,7 +229,7 @@ mod tests {
     #[test]
     fn subresources_are_named_with_their_own_groups() {
         let group = |of: &str, name: &str| {
-            let list = resource_list(of, "v1").unwrap();
+            let list = Discovery::with([]).resource_list(of, "v1").unwrap();
             let mut entries = list["resources"].as_array().unwrap().iter();
             entries.find(|entry| entry["name"] == name).unwrap()["group"].clone()
         };

@@ -28,7 +28,13 @@ pub fn prefix(kind: &Kind, namespace: Option<&str>) -> String {
     }
 }
 
-/// The kind, namespace and name in a key; `None` if it is not an object key.
+/// The group and plural in the key of a custom object.
+pub fn resource(key: &str) -> Option<(&str, &str)> {
+    let mut parts = key.strip_prefix(OBJECTS)?.split('/');
+    Some((parts.next()?, parts.next()?))
+}
+
+/// The kind, namespace and name in a key; `None` if it is not the key of a built-in object.
 pub fn parse(key: &str) -> Option<(&'static Kind, &str, &str)> {
     let mut parts = key.strip_prefix(OBJECTS)?.splitn(3, '/');
     let (group, plural, rest) = (parts.next()?, parts.next()?, parts.next()?);

@@ -14,8 +14,13 @@ use serde_json::Value;
 use crate::errors::Cause;
 use crate::names::NameForm;
 use crate::object::Object;
-pub use registry::{KindConflict, Registry};
+pub use registry::Registry;
 pub use rows::{KINDS, METRICS, OLDER, REVIEWS, TOKEN_REQUEST};
+
+/// Every built-in kind that is served, in each of its versions.
+pub fn builtin() -> impl Iterator<Item = &'static Kind> + Clone {
+    KINDS.iter().chain(&REVIEWS).chain(&OLDER).chain(&METRICS)
+}
 
 /// A column of the kind's table. `wide` columns are printed by `-o wide` only.
 #[derive(Debug, Clone, Copy)]
@@ -97,7 +102,7 @@ impl Kind {
 
     /// The storage version, if this is an older one.
     pub fn newer(&self) -> Option<&'static Kind> {
-        Registry::builtin().get(self.id()).filter(|row| row.version != self.version)
+        Registry::builtin().get(self.id()).filter(|row| row.version != self.version && !self.is_custom())
     }
 
     /// Resolves a plural, singular or short name, optionally with its group (`deployments.apps`).

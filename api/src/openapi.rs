@@ -6,28 +6,73 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
 
-use crate::discovery::{groups, kinds_of};
-use crate::kinds::Kind;
+use crate::discovery::Discovery;
+use crate::kinds::{Kind, builtin};
 use crate::schema::{Field, Schema, Shape};
+use crate::{Object, definitions};
 
-/// By path, as `/openapi/v3` lists them.
+/// The documents of the built-in kinds, by path.
 static DOCUMENTS: LazyLock<BTreeMap<String, Value>> = LazyLock::new(|| {
-    let path = |group: &str, version: &str| match group {
-        "" => format!("api/{version}"),
-        _ => format!("apis/{group}/{version}"),
-    };
-    groups().into_iter().map(|(group, version)| (path(group, version), document(group, version))).collect()
+    let kinds: BTreeMap<String, &Kind> = builtin().map(|kind| (path_of(kind), kind)).collect();
+    kinds.into_iter().map(|(path, kind)| (path, document(kind.group, kind.version))).collect()
 });
 
-/// `/openapi/v3`: where the document of each group version is. Clients keep one for as long as its address is the same.
-pub fn index() -> Value {
-    let entry = |(path, document): (&String, &Value)| {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(document.to_string().as_bytes());
+/// The path of a kind's document below `/openapi/v3`.
+pub fn path_of(kind: &Kind) -> String {
+    format!("{}/{}", if kind.group.is_empty() { "api" } else { "apis" }, kind.api_version())
+}
+
+/// `/openapi/v3`: the URL of each document, which changes with its content. Takes the custom kinds with the revisions
+/// of their definitions.
+pub fn index(custom: impl IntoIterator<Item = (&'static Kind, u64)>) -> Value {
+    static HASHES: LazyLock<BTreeMap<String, DefaultHasher>> = LazyLock::new(|| {
+        let hashed = |(path, document): (&String, &Value)| {
+            let mut hasher = DefaultHasher::new();
+            hasher.write(document.to_string().as_bytes());
+            (path.clone(), hasher)
+        };
+        DOCUMENTS.iter().map(hashed).collect()
+    });
+    let mut hashes = HASHES.clone();
+    custom
+        .into_iter()
+        .for_each(|(kind, revision)| hashes.entry(path_of(kind)).or_default().write_u64(revision));
+    let entry = |(path, hasher): (String, DefaultHasher)| {
         let url = format!("/openapi/v3/{path}?hash={:016X}", hasher.finish());
-        (path.clone(), json!({"serverRelativeURL": url}))
+        (path, json!({"serverRelativeURL": url}))
     };
-    json!({"paths": DOCUMENTS.iter().map(entry).collect::<Map<String, Value>>()})
+    json!({"paths": hashes.into_iter().map(entry).collect::<Map<String, Value>>()})
+}
+
+/// The serialized document of a group version with custom kinds. Only one definition is in memory at a time.
+pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Object)>) -> Vec<u8> {
+    let mut document =
+        v3(path).cloned().unwrap_or_else(|| document("none", path.rsplit('/').next().unwrap_or("")));
+    let Value::Object(mut shared) = document["components"]["schemas"].take() else { return Vec::new() };
+    let metadata = shape(&Shape::Type("meta.v1.ObjectMeta".into()), &mut shared);
+    let mut schemas: BTreeMap<String, String> =
+        shared.into_iter().map(|(name, one)| (name, one.to_string())).collect();
+    for (kind, definition) in custom {
+        let Some(version) = definitions::version(&definition, kind.version) else { continue };
+        let mut schema = Object(version.schema().json()["openAPIV3Schema"].clone());
+        for (field, property) in [
+            ("apiVersion", json!({"type": "string"})),
+            ("kind", json!({"type": "string"})),
+            ("metadata", metadata.clone()),
+        ] {
+            schema.set(&["properties", field], property);
+        }
+        schema.set(&["x-kubernetes-group-version-kind"], json!([identity(kind)]));
+        let domain: Vec<&str> = kind.group.split('.').rev().collect();
+        schemas.insert(format!("{}.{}.{}", domain.join("."), kind.version, kind.kind), schema.0.to_string());
+        let (path, operations) = operations(kind);
+        document["paths"][path] = operations;
+    }
+    let schemas: Vec<String> =
+        schemas.into_iter().map(|(name, schema)| format!("{}:{schema}", json!(name))).collect();
+    let (info, paths, schemas) = (&document["info"], &document["paths"], schemas.join(","));
+    format!(r#"{{"openapi":"3.0.0","info":{info},"paths":{paths},"components":{{"schemas":{{{schemas}}}}}}}"#)
+        .into_bytes()
 }
 
 /// The document of a group version.
@@ -35,21 +80,23 @@ pub fn v3(path: &str) -> Option<&'static Value> {
     DOCUMENTS.get(path)
 }
 
-/// For each kind the operations by which clients find its type, and learn by the parameter `fieldValidation` to leave validation to the server.
+/// Clients find a kind's type by its operations. The parameter `fieldValidation` tells them to leave validation to the server.
+fn operations(row: &Kind) -> (String, Value) {
+    let operation = |action: &str| {
+        json!({
+            "parameters": [{"name": "fieldValidation", "in": "query", "schema": {"type": "string"}}],
+            "responses": {"200": {"description": "OK"}},
+            "x-kubernetes-action": action, "x-kubernetes-group-version-kind": identity(row),
+        })
+    };
+    let path = format!("{}/{{name}}", row.path(row.namespaced.then_some("{namespace}")));
+    (path, json!({"get": operation("get"), "put": operation("put"), "patch": operation("patch")}))
+}
+
 fn document(group: &str, version: &str) -> Value {
     let (mut paths, mut schemas) = (Map::new(), Map::new());
-    for row in kinds_of(group, version).filter(|row| !row.type_name.is_empty()) {
-        let operation = |action: &str| {
-            json!({
-                "parameters": [{"name": "fieldValidation", "in": "query", "schema": {"type": "string"}}],
-                "responses": {"200": {"description": "OK"}},
-                "x-kubernetes-action": action, "x-kubernetes-group-version-kind": identity(row),
-            })
-        };
-        let namespace = row.namespaced.then_some("{namespace}");
-        let operations =
-            json!({"get": operation("get"), "put": operation("put"), "patch": operation("patch")});
-        paths.insert(format!("{}/{{name}}", row.path(namespace)), operations);
+    for row in Discovery::with([]).kinds_of(group, version).filter(|row| !row.type_name.is_empty()) {
+        paths.extend([operations(row)]);
         describe(row.type_name, &mut schemas);
         if let Some(schema) = schemas.get_mut(&component(row.type_name)) {
             schema["x-kubernetes-group-version-kind"] = json!([identity(row)]);

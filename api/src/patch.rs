@@ -63,6 +63,11 @@ pub fn apply(
             json_patch::merge(document, patch);
             Ok(())
         }
+        PatchFormat::Strategic if kind.is_custom() => Err(ApiError::UnsupportedMediaType {
+            accepted:
+                "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml"
+                    .into(),
+        }),
         PatchFormat::Strategic => {
             object_only(patch)?;
             let mended = three_way::mended(kind.type_name, document, patch);

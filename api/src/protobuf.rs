@@ -3,6 +3,7 @@
 //! the result.
 
 pub mod fuzzing;
+mod json_schema;
 mod wire;
 
 use base64::Engine;
@@ -10,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
+use crate::definitions::keywords::Form;
 use crate::document::Document;
 use crate::schema::{Field, Schema, Shape, Type};
 use wire::Part;
@@ -73,7 +75,12 @@ fn read_message(
         let mut numbered = kind.fields.values().filter_map(|field| Some((field, field.number?)));
         let here = numbered.clone().find(|(_, found)| (found.within, found.number) == (within, number));
         if let Some((field, found)) = here {
-            let value = read(&field.shape, part, into.remove(&field.name))?;
+            let value = match (field.name.as_str(), &field.shape) {
+                ("openAPIV3Schema", _) => json_schema::read(Form::Schema, part, None)?,
+                // An empty message that turns on a custom kind's subresource.
+                ("status", Shape::Any) => Map::new().into(),
+                _ => read(&field.shape, part, into.remove(&field.name))?,
+            };
             if found.zero_counts || says_something(field, &value) {
                 into.insert(field.name.clone(), value);
             }

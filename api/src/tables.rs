@@ -225,7 +225,7 @@ pub enum Include {
 }
 
 /// A row of the table.
-pub fn row(kind: &Kind, object: &Object, now: Timestamp, include: Include) -> Value {
+pub fn row(cells: Vec<Value>, object: &Object, include: Include) -> Value {
     let carried = match include {
         Include::None => Value::Null,
         Include::Metadata => json!({
@@ -233,12 +233,11 @@ pub fn row(kind: &Kind, object: &Object, now: Timestamp, include: Include) -> Va
         }),
         Include::Object => object.0.clone(),
     };
-    json!({"cells": (kind.cells)(object, now), "object": carried})
+    json!({"cells": cells, "object": carried})
 }
 
 /// A whole table.
-pub fn table(kind: &Kind, rows: Vec<Value>, metadata: Value, with_definitions: bool) -> Value {
-    let definitions = if with_definitions { definitions(kind) } else { json!([]) };
+pub fn table(definitions: Value, rows: Vec<Value>, metadata: Value) -> Value {
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata, "columnDefinitions": definitions, "rows": rows})
 }
 

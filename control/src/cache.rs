@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use api::kinds::Kind;
-use api::typed::Pod;
-use api::{Object, keys};
+use api::kinds::{Kind, Registry};
+use api::typed::{CustomResourceDefinition, Pod};
+use api::{Object, definitions, keys};
 use raft_store::Revision;
 use serde_json::{Map, Value};
 
@@ -97,6 +97,8 @@ pub struct Cache {
     objects: BTreeMap<ObjectKey, Cached>,
     by_uid: BTreeMap<Uid, ObjectKey>,
     by_owner: BTreeMap<Uid, Keys>,
+    /// By the key of their definition.
+    custom_kinds: BTreeMap<ObjectKey, &'static Kind>,
     pods_by_label: BTreeMap<String, Keys>,
     pods_by_node: BTreeMap<String, Keys>,
     pods_by_claim: BTreeMap<ObjectKey, Keys>,
@@ -146,6 +148,19 @@ impl Cache {
 
     pub fn all(&self) -> impl Iterator<Item = (&ObjectKey, &Cached)> {
         self.objects.iter()
+    }
+
+    /// The kind that the definition with this key declares.
+    pub fn custom_kind(&self, definition: &str) -> Option<&'static Kind> {
+        self.custom_kinds.get(definition).copied()
+    }
+
+    /// All stored kinds, each resource once.
+    pub fn kinds(&self) -> impl Iterator<Item = &'static Kind> {
+        let builtin = Registry::builtin();
+        builtin
+            .iter()
+            .chain(self.custom_kinds.values().copied().filter(|kind| builtin.get(kind.id()).is_none()))
     }
 
     /// The object with this UID.
@@ -277,6 +292,9 @@ impl Cache {
 
     fn add_to_indexes(&mut self, key: &ObjectKey, cached: &Cached) {
         self.by_uid.insert(Uid::new(cached.object.uid()), key.clone());
+        if cached.kind == CustomResourceDefinition::KIND {
+            self.custom_kinds.extend(definitions::stored(&cached.object).map(|kind| (key.clone(), kind)));
+        }
         for owner in owner_uids(&cached.object) {
             self.by_owner.entry(owner).or_default().insert(key.clone());
         }
@@ -307,6 +325,7 @@ impl Cache {
     }
 
     fn remove_from_indexes(&mut self, key: &ObjectKey, cached: &Cached) {
+        self.custom_kinds.remove(key);
         let uid = Uid::new(cached.object.uid());
         if self.by_uid.get(&uid) == Some(key) {
             self.by_uid.remove(&uid);

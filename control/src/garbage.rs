@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use api::Object;
 use api::kinds::Kind;
 use api::typed::{
-    DaemonSet, Deployment, Job, Namespace, OwnerReference, PersistentVolumeClaim, ReplicaSet, StatefulSet,
+    DaemonSet, Deployment, Job, OwnerReference, PersistentVolumeClaim, ReplicaSet, StatefulSet,
 };
 
 use super::cache::{Cached, owner_uids};
@@ -111,11 +111,15 @@ pub fn is_collectable(cx: &Context<'_>, object: &Object) -> bool {
 }
 
 fn is_live_owner(cx: &Context<'_>, owner: OwnerReference<'_>) -> bool {
-    let is_cached = Kind::of(owner.api_version(), owner.kind()).is_some_and(queue::is_cached);
     match cx.cache.by_uid(&Uid::new(owner.uid())) {
         Some((_, cached)) => !is_deleting_dependents(&cached.object),
-        None => !is_cached,
+        None => !cx.cache.kinds().any(|kind| is_of(owner, kind) && queue::is_cached(kind)),
     }
+}
+
+/// Whether a reference names this kind, in any version.
+pub fn is_of(owner: OwnerReference<'_>, kind: &Kind) -> bool {
+    owner.is(kind) && !owner.api_version().is_empty()
 }
 
 /// Processes the `orphan` or foreground finalizer, and removes it when that is done.
@@ -151,11 +155,11 @@ fn orphan(cx: &Context<'_>, owner: &Cached, step: &mut Step) -> bool {
 }
 
 /// Removes a finalizer, and deletes the object with the last one. A scheduled pod is deleted by its node instead, and a namespace
-/// once it is empty.
+/// or definition once it is empty.
 pub fn remove_finalizer(key: &ObjectKey, cached: &Cached, finalizer: &str, step: &mut Step) {
     let object = without_finalizer(&cached.object, finalizer);
     let is_deleted_elsewhere =
-        cached.kind == Namespace::KIND || cached.pod.as_ref().is_some_and(|pod| !pod.node.is_empty());
+        removal::has_content(cached.kind) || cached.pod.as_ref().is_some_and(|pod| !pod.node.is_empty());
     if object.finalizers().is_empty() && !is_deleted_elsewhere {
         return removal::finish(key, cached, step);
     }

@@ -23,7 +23,11 @@ impl ObjectKey {
         ObjectKey(keys::object(kind, namespace, name).into())
     }
 
-    /// Parses a store key; `None` if it is not an object key.
+    pub fn stored(key: &str) -> ObjectKey {
+        ObjectKey(key.into())
+    }
+
+    /// Parses a store key; `None` if it is not that of a built-in object.
     pub fn parse(bytes: &[u8]) -> Option<(ObjectKey, &'static Kind)> {
         let text = std::str::from_utf8(bytes).ok()?;
         let (kind, _, _) = keys::parse(text)?;

@@ -19,6 +19,7 @@ mod conditions;
 mod cron_job;
 mod daemon_set;
 mod default_objects;
+mod definitions;
 mod deployment;
 mod disruption_budget;
 mod draft;
@@ -54,8 +55,9 @@ mod volumes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::keys;
 use api::network::ClusterNetwork;
-use api::{Object, keys};
+use api::typed::CustomResourceDefinition;
 use jiff::Timestamp;
 use raft_store::{Change, Entry, Version, View};
 
@@ -129,7 +131,12 @@ impl Control {
             outages: Outages::default(),
             rebalancer: RefCell::default(),
         };
-        for entry in view.prefix(keys::OBJECTS.as_bytes(), None).filter(is_wanted) {
+        // Definitions come first, because they name the kinds of other keys.
+        let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
+        let others = view
+            .prefix(keys::OBJECTS.as_bytes(), None)
+            .filter(|entry| !entry.key().starts_with(prefix.as_bytes()));
+        for entry in view.prefix(prefix.as_bytes(), None).chain(others).filter(is_wanted) {
             control.update_cache(entry.key(), Some(entry));
         }
         control.work_queue.queue.extend([Work::ExpireEvents, Work::Classes]);
@@ -153,8 +160,8 @@ impl Control {
             self.work_queue.queue.extend(queue::on_member(&self.cache));
             queue::on_unreachable_nodes(&self.cache, &mut self.work_queue.queue);
         }
-        let in_flight =
-            ObjectKey::parse(change.key()).is_some_and(|(key, _)| self.pending_writes.contains(&key));
+        let in_flight = definitions::parse_key(&self.cache, change.key())
+            .is_some_and(|(key, _)| self.pending_writes.contains(&key));
         if !in_flight {
             self.update_cache(change.key(), change.after.as_ref());
         }
@@ -184,7 +191,8 @@ impl Control {
             let steps = self.reconcile(view, now, &work);
             // An owner is reconciled once for each of its dependents; only a step that writes or requeues can be part of a loop.
             *count += u32::from(steps.iter().any(|step| step.requeue || !step.writes.is_empty()));
-            for step in steps {
+            for mut step in steps {
+                definitions::complete(&mut step, view);
                 if draft.is_full() || !draft.has_capacity(&step) {
                     self.work_queue.queue.insert(work);
                     break 'round;
@@ -260,6 +268,7 @@ impl Control {
                 vec![default_objects::of_namespace(&cx, name)]
             }
             Work::Namespace(name) => namespace::reconcile(&cx, view, name),
+            Work::Definition(key) => definitions::reconcile(&cx, key),
             Work::Rebalance => vec![self.rebalancer.borrow_mut().reconcile(&cx)],
             Work::ExpireEvents => vec![event_expiry::reconcile(&cx, view)],
         }
@@ -309,11 +318,13 @@ impl Control {
 
     /// Updates the cache from one key of the store.
     fn update_cache(&mut self, key: &[u8], entry: Option<&Entry>) {
-        let Some((key, kind)) = ObjectKey::parse(key).filter(|(_, kind)| queue::is_cached(kind)) else {
+        let Some((key, kind)) =
+            definitions::parse_key(&self.cache, key).filter(|(_, kind)| queue::is_cached(kind))
+        else {
             return;
         };
         let object =
-            entry.and_then(|entry| Some((Object::from_slice(entry.value()).ok()?, entry.mod_revision())));
+            entry.and_then(|entry| Some((definitions::read(kind, entry.value())?, entry.mod_revision())));
         let before = match object {
             Some((object, revision)) => self.cache.put(key.clone(), kind, object, revision),
             None => self.cache.remove(&key),
@@ -331,7 +342,14 @@ impl Control {
             self.work_queue.queue.append(&mut self.blocked);
         }
         for key in keys {
+            let was_known = self.cache.custom_kind(key.as_str()).is_some();
             self.update_cache(key.as_str().as_bytes(), view.get(key.as_str().as_bytes()));
+            // While the deletion of a definition was in flight, it was created again, and its new objects were skipped.
+            if let Some(kind) = self.cache.custom_kind(key.as_str()).filter(|_| !was_known) {
+                let prefix = keys::prefix(kind, None);
+                view.prefix(prefix.as_bytes(), None)
+                    .for_each(|entry| self.update_cache(entry.key(), Some(entry)));
+            }
         }
     }
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use api::keys;
-use api::kinds::Registry;
 use api::typed::ConditionStatus::{False, True};
 use api::typed::Event;
 use raft_store::View;
@@ -89,7 +88,7 @@ fn format_counts<'a>(names: impl Iterator<Item = &'a str>) -> String {
 }
 
 fn content<'a>(cx: &Context<'a>, name: &str) -> Vec<(&'a ObjectKey, &'a Cached)> {
-    let kinds = Registry::builtin().iter().filter(|kind| kind.namespaced);
+    let kinds = cx.cache.kinds().filter(|kind| kind.namespaced);
     kinds.flat_map(|kind| cx.cache.in_namespace(kind, name)).collect()
 }
 

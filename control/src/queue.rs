@@ -22,7 +22,7 @@ use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodInfo;
 use super::step::namespace_key;
-use super::{api_service, balancers, default_objects, priority};
+use super::{api_service, balancers, default_objects, definitions, priority};
 
 /// One reconciliation to run. The variants are in order of priority: deleting pods comes before creating them, creating before
 /// scheduling, and status reports come last.
@@ -31,6 +31,7 @@ pub enum Work {
     Node(String),
     Collect(ObjectKey),
     Namespace(String),
+    Definition(ObjectKey),
     Deployment(ObjectKey),
     ReplicaSet(ObjectKey),
     StatefulSet(ObjectKey),
@@ -201,6 +202,7 @@ pub fn on_change(
         queue.extend(dependents.map(|(key, _)| Work::Collect(key.clone())));
     }
     queue_terminating_namespace(cache, &cached.object, queue);
+    definitions::on_change(cache, cached, queue);
 }
 
 fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {

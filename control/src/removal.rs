@@ -1,9 +1,9 @@
 //! Deletes an object for a controller, either immediately or gracefully through its node, by the same rules
 //! as the API's DELETE.
 
-use api::Object;
 use api::duration::rfc3339;
-use api::typed::{Namespace, NamespacePhase, Pod, Service, ServicePort};
+use api::typed::{CustomResourceDefinition, Namespace, NamespacePhase, Pod, Service, ServicePort};
+use api::{Kind, Object};
 use jiff::{SignedDuration, Timestamp};
 
 use super::cache::Cached;
@@ -20,7 +20,7 @@ const NODE_PORT_PREFIX: &str = "a/port/";
 pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
     let is_lost = nodes::is_removable(cx, cached);
     let grace = if is_lost { 0 } else { grace_seconds(cx, cached) };
-    let is_final = grace == 0 && cached.object.finalizers().is_empty() && cached.kind != Namespace::KIND;
+    let is_final = grace == 0 && cached.object.finalizers().is_empty() && !has_content(cached.kind);
     if is_final {
         finish(key, cached, step);
     } else if !cached.object.is_deleting() || (is_lost && !fencing::is_force_deleted(&cached.object)) {
@@ -30,6 +30,11 @@ pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Ste
     }
     // If the node has returned in the meantime, the transaction fails.
     step.reads.extend(cached.pod.as_ref().filter(|_| is_lost).map(|pod| nodes::key(&pod.node)));
+}
+
+/// Whether other objects must be deleted before one of this kind.
+pub fn has_content(kind: &Kind) -> bool {
+    kind == Namespace::KIND || kind == CustomResourceDefinition::KIND
 }
 
 /// Deletes an object and releases its allocations.
@@ -57,6 +62,8 @@ fn terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
     object.edit_meta().deletion_grace_period_seconds().set(grace);
     if cached.kind == Namespace::KIND {
         Namespace::edit(&mut object).status().phase().set(NamespacePhase::Terminating);
+    } else if cached.kind == CustomResourceDefinition::KIND {
+        api::definitions::mark_terminating(&mut object, &rfc3339(now));
     }
     object
 }

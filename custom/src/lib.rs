@@ -1,3 +1,8 @@
 //! Custom resources: the schemas and validation rules of their definitions.
 //!
 //! The crate does no I/O.
+
+pub mod columns;
+pub mod conversion;
+pub mod definition;
+pub mod schema;

@@ -25,6 +25,8 @@ mod containers;
 mod controllers;
 #[path = "cluster/create.rs"]
 mod create;
+#[path = "cluster/custom_resources.rs"]
+mod custom_resources;
 #[path = "cluster/default_isolation.rs"]
 mod default_isolation;
 #[path = "cluster/diagnostics.rs"]

@@ -113,7 +113,7 @@ pub const SEALED: &str = "sealed";
 
 /// Whether objects of this kind are stored encrypted.
 pub fn is_encrypted(kind: &Kind) -> bool {
-    kind.kind == "Secret"
+    kind == api::typed::Secret::KIND
 }
 
 /// The generations of the data keys that stored objects are encrypted with.

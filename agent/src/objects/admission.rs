@@ -34,6 +34,9 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
     if counts_generation {
         metadata.insert("generation".into(), json!(1));
     }
+    if kind.is_custom() && kind.has_status() {
+        object.0.as_object_mut().map(|map| map.remove("status"));
+    }
     (Rules::of(kind).prepare)(object);
 }
 
@@ -50,6 +53,9 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
             }
         }
         *new = kept;
+        if kind.is_custom() {
+            model.default(new);
+        }
         return;
     }
     if part == Part::EphemeralContainers {
@@ -86,7 +92,7 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
     model.default(new);
-    if kind.counts_generation && old.0.get("spec") != new.0.get("spec") {
+    if kind.counts_generation && model.is_new_generation(old, new) {
         new.set(&["metadata", "generation"], json!(old.generation() + 1));
     }
 }

@@ -27,6 +27,7 @@ impl Objects {
             warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
         }
         check_identity(target.kind, target.namespace, Some(target.name), &object)?;
+        model.check_is_conditional(&object)?;
         let written = self.change(target, options, |_| Ok(object.clone())).await?;
         Ok(Written { object: written, warnings })
     }
@@ -75,7 +76,7 @@ impl Objects {
                 }
                 return Err(target.not_found());
             };
-            let old = opener.read(entry)?;
+            let old = model.present(opener.read(entry)?).await?;
             // A rejection must not rest on a stale view: a patch's test or a rule may pass on the newest state.
             let requested = match make(&old) {
                 Err(_) if attempt == 0 => continue,
@@ -116,7 +117,12 @@ impl Objects {
                 admitted => admitted?,
             };
             let new = new.without_resource_version();
-            let same = new == old.clone().without_resource_version();
+            let stored = model.stored(&new).await?;
+            // An unchanged custom object is rewritten if it lacks a default or is in an earlier storage version.
+            let same = match target.kind.is_custom() {
+                true => stored.to_vec() == entry.value(),
+                false => new == old.clone().without_resource_version(),
+            };
             // A no-op must not be reported from a view that may lag behind an acknowledged write.
             if same && attempt == 0 && !options.dry_run {
                 continue;
@@ -130,7 +136,7 @@ impl Objects {
             let plan = if finished {
                 delete::release(target, &new, plan)
             } else {
-                plan.put(&target.key(), opener.seal(&new))
+                plan.put(&target.key(), opener.seal(&stored))
             };
             match self.store.transact(plan.build(), None).await {
                 Ok(revision) => return Ok(new.with_resource_version(revision.0)),

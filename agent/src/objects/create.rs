@@ -59,11 +59,13 @@ impl Objects {
                 }
                 checked => checked?,
             };
+            let (extra, stored) =
+                (model.expect_open(&view, extra)?, opener.seal(&*model.stored(&new).await?));
             if options.dry_run {
                 return Ok(Written { object: new.with_resource_version(view.revision().0), warnings });
             }
             let key = keys::object(kind, namespace, new.name());
-            let mut plan = extra.expect_absent(&key).put(&key, opener.seal(&new));
+            let mut plan = extra.expect_absent(&key).put(&key, stored);
             if kind.namespaced {
                 // Fails if the namespace has changed, because a terminating one accepts no new objects.
                 let key = keys::object(namespace::kind(), "", namespace);

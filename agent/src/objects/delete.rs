@@ -142,7 +142,8 @@ impl Objects {
     }
 
     async fn decrypted(&self, target: Target<'_>, stored: Object) -> Result<Object, ApiError> {
-        self.opener(target.kind).await?.open(stored)
+        let stored = self.opener(target.kind).await?.open(stored)?;
+        self.model(target.kind).await?.present(stored).await
     }
 }
 

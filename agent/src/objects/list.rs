@@ -1,7 +1,6 @@
 //! Lists the objects of a collection at one revision, with filtering, pagination and chunking.
 
 use api::errors::ApiError;
-use api::kinds::Kind;
 use api::selector::{FieldSelector, LabelSelector};
 use api::{Object, keys};
 use base64::Engine;
@@ -9,12 +8,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use raft_store::{Compacted, Entry, Revision, View};
 use serde_json::{Value, json};
 
+use super::model::Model;
 use super::sealed::Opener;
 
 /// Selects objects of one kind.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Selection {
-    pub kind: &'static Kind,
+    pub model: Model,
     /// `None`: all namespaces.
     pub namespace: Option<String>,
     pub labels: LabelSelector,
@@ -23,20 +23,27 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// The object of an entry, if it is selected. Its fields are not compared yet if it still needs [`Model::convert`].
+    pub fn read(&self, entry: &Entry) -> Result<Option<Object>, ApiError> {
+        Ok(Some(self.model.read(self.opener.show(entry)?)).filter(|object| self.matches(object)))
+    }
+
     pub fn matches(&self, object: &Object) -> bool {
-        self.labels.matches(object.labels()) && self.fields.matches(object)
+        self.labels.matches(object.labels())
+            && (self.model.is_unconverted(object) || self.fields.matches(object))
     }
 
     pub fn prefix(&self) -> String {
-        keys::prefix(self.kind, self.namespace.as_deref())
+        keys::prefix(self.model.kind, self.namespace.as_deref())
     }
 }
 
 /// The number of objects examined before yielding to other tasks.
 const SCAN_CHUNK: usize = 1_000;
+/// The stored size after which a chunk ends.
+pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// One page, read in chunks so that a long list is never fully in memory. It keeps its view alive meanwhile.
-#[derive(Debug)]
 pub struct PageReader {
     view: View,
     selection: Selection,
@@ -86,23 +93,49 @@ impl PageReader {
         self.view.prefix_at(self.prefix.as_bytes(), Some(from), revision).map_err(expired)
     }
 
-    /// Passes the next objects to `take` for as long as it returns true. Returns whether the page has more.
-    pub fn next(&mut self, mut take: impl FnMut(Object) -> bool) -> Result<bool, ApiError> {
-        let Some(from) = self.from.take() else { return Ok(false) };
-        let (mut left, mut wants_more, mut next) = (self.left, true, None);
+    pub fn model(&self) -> &Model {
+        &self.selection.model
+    }
+
+    /// The next objects, and whether the page has more.
+    pub async fn next(&mut self) -> Result<(Vec<Object>, bool), ApiError> {
+        let mut objects = self.scan()?;
+        if self.selection.model.kind.is_custom() {
+            self.selection.model.convert(objects.iter_mut().collect()).await?;
+            objects.retain(|object| self.selection.matches(object));
+        }
+        self.left -= objects.len();
+        Ok((objects, self.left > 0 && self.from.is_some()))
+    }
+
+    /// The whole page.
+    pub async fn rest(&mut self) -> Result<Vec<Object>, ApiError> {
+        let mut all = Vec::new();
+        loop {
+            let (objects, has_more) = self.next().await?;
+            all.extend(objects);
+            if !has_more {
+                return Ok(all);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn scan(&mut self) -> Result<Vec<Object>, ApiError> {
+        let Some(from) = self.from.take() else { return Ok(Vec::new()) };
+        let (mut objects, mut bytes, mut next) = (Vec::new(), 0, None);
         for (scanned, entry) in self.entries(&from)?.enumerate() {
-            if left == 0 || !wants_more || scanned == SCAN_CHUNK {
+            if objects.len() == self.left || bytes >= CHUNK_BYTES || scanned == SCAN_CHUNK {
                 next = Some(entry.key().to_vec());
                 break;
             }
-            let object = self.selection.opener.show(entry)?;
-            if self.selection.matches(&object) {
-                left -= 1;
-                wants_more = take(object);
+            if let Some(object) = self.selection.read(entry)? {
+                bytes += entry.value().len();
+                objects.push(object);
             }
         }
-        (self.left, self.from) = (left, next);
-        Ok(self.left > 0 && self.from.is_some())
+        self.from = next;
+        Ok(objects)
     }
 
     /// The list's metadata, available once the page is complete.
@@ -144,10 +177,10 @@ fn read_token(view: &View, token: &str) -> Result<(u64, Option<String>), ApiErro
     Ok((revision, Some(start.to_string())))
 }
 
-/// An item of a list, without `kind` and `apiVersion` as Kubernetes sends them.
-pub fn item(object: Object) -> Value {
+/// An item of a list. Those of built-in kinds have no `kind` and `apiVersion`, as in Kubernetes.
+pub fn item(kind: &api::Kind, object: Object) -> Value {
     let mut value = object.0;
-    if let Some(map) = value.as_object_mut() {
+    if let Some(map) = value.as_object_mut().filter(|_| !kind.is_custom()) {
         map.remove("kind");
         map.remove("apiVersion");
     }

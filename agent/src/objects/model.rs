@@ -1,28 +1,75 @@
 //! The schema of a kind, built in or custom: decodes, defaults and validates its objects.
 
-use api::document::Document;
-use api::errors::ApiError;
-use api::kinds::Kind;
-use api::{Object, decode, defaults, validate};
-use serde_json::json;
+mod scale;
+mod versions;
 
+use std::sync::Arc;
+
+use api::decode::{self, Decoded};
+use api::definitions::{self, keywords};
+use api::document::Document;
+use api::errors::{ApiError, Cause};
+use api::kinds::Kind;
+use api::typed::{CustomResourceDefinition, CustomResourceDefinitionVersion};
+use api::{Object, defaults, tables, validate};
+use jiff::Timestamp;
+use raft_store::View;
+use serde_json::{Value, json};
+
+use super::catalog::{self, Definition, Version, Versions};
 use super::{FieldValidation, Objects, Part};
+use crate::store::{Store, TransactionBuilder};
 
 /// A kind with its schema, as of one request.
 #[derive(Clone)]
 pub struct Model {
     pub kind: &'static Kind,
+    custom: Option<Custom>,
+}
+
+#[derive(Clone)]
+struct Custom {
+    definition: Arc<Definition>,
+    versions: Arc<Versions>,
+    /// To find a conversion webhook's endpoints.
+    store: Store,
 }
 
 impl Objects {
+    /// The model by this node's current state. Fails if the kind is no longer served.
     pub async fn model(&self, kind: &'static Kind) -> Result<Model, ApiError> {
-        Ok(Model::builtin(kind))
+        if !kind.is_custom() {
+            return Ok(Model::builtin(kind));
+        }
+        let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
+        let is_served = |found: &Arc<Definition>| {
+            found.kinds.iter().any(|one| *one == kind && one.namespaced == kind.namespaced)
+        };
+        let definition = definition.filter(is_served).ok_or(ApiError::NoSuchPath)?;
+        let versions = definition.versions().await?;
+        Ok(Model { kind, custom: Some(Custom { definition, versions, store: self.store.clone() }) })
     }
 }
 
 impl Model {
     pub fn builtin(kind: &'static Kind) -> Model {
-        Model { kind }
+        Model { kind, custom: None }
+    }
+
+    fn version(&self) -> Option<&Version> {
+        self.custom.as_ref()?.versions.get(self.kind.version)
+    }
+
+    fn declaration(&self) -> Option<CustomResourceDefinitionVersion<'_>> {
+        definitions::version(&self.custom.as_ref()?.definition.summary, self.kind.version)
+    }
+
+    /// Whether the kind's definition differs in this view.
+    pub fn is_outdated(&self, view: &View) -> bool {
+        self.custom.as_ref().map(|custom| &custom.definition.entry).is_some_and(|entry| {
+            view.revision() > entry.mod_revision()
+                && view.get(entry.key()).is_none_or(|now| now.mod_revision() != entry.mod_revision())
+        })
     }
 
     /// Returns the object without its unknown fields, and the warnings.
@@ -31,18 +78,134 @@ impl Model {
         document: Document,
         validation: FieldValidation,
     ) -> Result<(Object, Vec<String>), ApiError> {
-        decoded(self.kind, document, validation)
+        let Some(version) = self.version() else { return decoded(self.kind, document, validation) };
+        decode_with(self.kind, document, validation, |object| {
+            let pruned = version.schema.prune(&mut object.0);
+            Decoded { unknown: pruned.unknown, mistyped: pruned.mistyped }
+        })
     }
 
     pub fn default(&self, object: &mut Object) {
-        defaults::apply(self.kind.type_name, &mut object.0);
+        match self.version() {
+            Some(version) => version.schema.default(&mut object.0),
+            None => defaults::apply(self.kind.type_name, &mut object.0),
+        }
+    }
+
+    /// Whether a change increments `metadata.generation`.
+    pub fn is_new_generation(&self, old: &Object, new: &Object) -> bool {
+        if self.custom.is_none() {
+            return old.0.get("spec") != new.0.get("spec");
+        }
+        let fields =
+            [old, new].into_iter().filter_map(|object| object.0.as_object()).flat_map(|map| map.keys());
+        let is_counted =
+            |field: &&String| *field != "metadata" && !(*field == "status" && self.kind.has_status());
+        fields.filter(is_counted).any(|field| old.0.get(field) != new.0.get(field))
     }
 
     pub async fn validate(&self, old: Option<&Object>, new: &Object, _part: Part) -> Result<(), ApiError> {
-        match old {
-            None => validate::create(self.kind, new),
-            Some(old) => validate::update(self.kind, old, new),
+        let mut causes = match old
+            .map_or_else(|| validate::create(self.kind, new), |old| validate::update(self.kind, old, new))
+        {
+            Err(ApiError::Invalid { causes, .. }) if self.custom.is_some() => causes,
+            checked => checked.map(|()| Vec::new())?,
+        };
+        if self.custom.is_some() || self.kind == CustomResourceDefinition::KIND {
+            let (model, old, new) = (self.clone(), old.cloned(), new.clone());
+            let check = move || match model.version() {
+                Some(version) => Ok([
+                    version.schema.validate(old.as_ref().map(|old| &old.0), &new.0),
+                    model.check_scale(&new),
+                ]
+                .concat()),
+                None => Ok(custom::definition::check(old.as_ref(), &new)),
+            };
+            causes.extend(catalog::compute(check).await?);
         }
+        if causes.is_empty() { Ok(()) } else { Err(self.invalid(new, causes)) }
+    }
+
+    fn invalid(&self, object: &Object, causes: Vec<Cause>) -> ApiError {
+        ApiError::Invalid {
+            kind: self.kind.kind.into(),
+            group: self.kind.group.into(),
+            name: object.name().into(),
+            causes,
+        }
+    }
+
+    /// A PUT of a definition or a custom object must name the revision that it replaces.
+    pub fn check_is_conditional(&self, object: &Object) -> Result<(), ApiError> {
+        if object.resource_version().is_some()
+            || !(self.custom.is_some() || self.kind == CustomResourceDefinition::KIND)
+        {
+            return Ok(());
+        }
+        Err(self.invalid(
+            object,
+            vec![Cause::invalid("metadata.resourceVersion", &json!(0), "must be specified for an update")],
+        ))
+    }
+
+    /// Makes the creation of a custom object fail unless its definition still exists and is not being deleted.
+    pub fn expect_open(&self, view: &View, plan: TransactionBuilder) -> Result<TransactionBuilder, ApiError> {
+        let Some(Custom { definition, .. }) = &self.custom else { return Ok(plan) };
+        let key = definitions::key(self.kind.group, self.kind.plural);
+        let entry = view
+            .get(key.as_bytes())
+            .filter(|now| now.create_revision() == definition.entry.create_revision());
+        let entry = entry.ok_or(ApiError::NoSuchPath)?;
+        let is_deleting = match self.is_outdated(view) {
+            true => definitions::summary::of_definition(entry.value()).is_none_or(|now| now.is_deleting()),
+            false => definition.summary.is_deleting(),
+        };
+        if is_deleting {
+            let why = "create not allowed while custom resource definition is terminating".into();
+            return Err(ApiError::Denied { resource: self.kind.resource(), name: String::new(), why });
+        }
+        Ok(plan.expect_unchanged(&key, Some(entry)))
+    }
+
+    /// The warning for every request to a deprecated version.
+    pub fn deprecation(&self) -> Option<String> {
+        let version = self.declaration().filter(|version| version.deprecated())?;
+        let Kind { group, version: name, kind, .. } = self.kind;
+        let summary = &self.custom.as_ref()?.definition.summary;
+        let others = CustomResourceDefinition::of(summary)
+            .spec()
+            .versions()
+            .filter(|one| one.served() && !one.deprecated());
+        let newest = others.map(|one| one.name()).min_by_key(|one| definitions::preference(one));
+        let newer = newest.filter(|newest| definitions::preference(newest) < definitions::preference(name));
+        let advice = newer.map(|newer| format!("; use {group}/{newer} {kind}")).unwrap_or_default();
+        Some(
+            version
+                .deprecation_warning()
+                .map_or_else(|| format!("{group}/{name} {kind} is deprecated{advice}"), String::from),
+        )
+    }
+
+    pub fn list_kind(&self) -> String {
+        match &self.custom {
+            Some(custom) => CustomResourceDefinition::of(&custom.definition.summary)
+                .status()
+                .accepted_names()
+                .list_kind()
+                .into(),
+            None => format!("{}List", self.kind.kind),
+        }
+    }
+
+    pub fn columns(&self) -> Value {
+        self.version().map_or_else(|| tables::definitions(self.kind), |version| version.columns.definitions())
+    }
+
+    pub fn row(&self, object: &Object, now: Timestamp, include: tables::Include) -> Value {
+        let cells = self
+            .version()
+            .map_or_else(|| (self.kind.cells)(object, now), |version| version.columns.cells(object, now));
+        tables::row(cells, object, include)
     }
 }
 
@@ -51,6 +214,21 @@ pub(crate) fn decoded(
     kind: &Kind,
     document: Document,
     validation: FieldValidation,
+) -> Result<(Object, Vec<String>), ApiError> {
+    decode_with(kind, document, validation, |object| {
+        let mut found = decode::decode(kind.type_name, &mut object.0);
+        if kind == CustomResourceDefinition::KIND {
+            keywords::decode(object, &mut found);
+        }
+        found
+    })
+}
+
+fn decode_with(
+    kind: &Kind,
+    document: Document,
+    validation: FieldValidation,
+    decode: impl FnOnce(&mut Object) -> Decoded,
 ) -> Result<(Object, Vec<String>), ApiError> {
     let Document { value: mut body, repeated } = document;
     if !body.is_object() {
@@ -67,7 +245,8 @@ pub(crate) fn decoded(
     }
     body["apiVersion"] = json!(kind.api_version());
     body["kind"] = json!(kind.kind);
-    let found = decode::decode(kind.type_name, &mut body);
+    let mut object = Object(body);
+    let found = decode(&mut object);
     let subject =
         || format!("{} in version \"{}\" cannot be handled as a {}", kind.kind, kind.version, kind.kind);
     if !found.mistyped.is_empty() {
@@ -82,7 +261,7 @@ pub(crate) fn decoded(
             subject(),
             problems.join(", ")
         ))),
-        FieldValidation::Warn => Ok((Object(body), problems)),
-        _ => Ok((Object(body), Vec::new())),
+        FieldValidation::Warn => Ok((object, problems)),
+        _ => Ok((object, Vec::new())),
     }
 }

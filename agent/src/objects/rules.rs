@@ -12,7 +12,7 @@ use raft_store::View;
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::{holds, namespace, network, pod, priority, secret, service};
+use super::{definition, holds, namespace, network, pod, priority, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -59,7 +59,16 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 20] = [
+static RULES: [Rules; 21] = [
+    Rules {
+        kind: typed::CustomResourceDefinition::ID,
+        prepare: definition::prepare,
+        allocate: |old, new, view, _| definition::establish(old, new, view),
+        warnings: |object, _, view| definition::warnings(object, view),
+        on_terminating: |object, _, now| api::definitions::mark_terminating(object, &duration::rfc3339(now)),
+        outlives_finalizers: |_| true,
+        ..BASE
+    },
     Rules {
         kind: typed::Ingress::ID,
         warnings: |object, namespace, view| {

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use api::errors::ApiError;
-use api::kinds::Kind;
 use api::{Object, tables};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
@@ -15,9 +14,8 @@ use tracing::debug;
 use super::http::{self, Reply};
 use crate::clock::spawn;
 use crate::objects::list::{self, PageReader};
+use crate::objects::model::Model;
 
-/// Bytes after which a chunk is sent.
-const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks queued for a slow client, and the timeout for sending one.
 const QUEUED_CHUNKS: usize = 2;
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,7 +29,6 @@ pub enum Form {
 
 /// A list that is being written.
 struct Writing {
-    kind: &'static Kind,
     form: Form,
     reading: PageReader,
     /// What is written before the next item.
@@ -39,10 +36,10 @@ struct Writing {
 }
 
 /// Responds with a list: at once if it is short, and in chunks otherwise.
-pub fn answer(kind: &'static Kind, form: Form, reading: PageReader) -> Reply {
-    let before = form.head(kind);
-    let mut writing = Writing { kind, form, reading, before };
-    let (mut next_chunk, mut has_more) = writing.next_chunk()?;
+pub async fn answer(form: Form, reading: PageReader) -> Reply {
+    let before = form.head(reading.model());
+    let mut writing = Writing { form, reading, before };
+    let (mut next_chunk, mut has_more) = writing.next_chunk().await?;
     if !has_more {
         return Ok(http::text(200, "application/json", next_chunk));
     }
@@ -53,7 +50,7 @@ pub fn answer(kind: &'static Kind, form: Form, reading: PageReader) -> Reply {
             if !has_more || !matches!(sent, Ok(Ok(()))) {
                 return;
             }
-            (next_chunk, has_more) = match writing.next_chunk() {
+            (next_chunk, has_more) = match writing.next_chunk().await {
                 Ok(next) => next,
                 Err(error) => return debug!(%error, "a list response was interrupted"),
             };
@@ -64,14 +61,12 @@ pub fn answer(kind: &'static Kind, form: Form, reading: PageReader) -> Reply {
 
 impl Writing {
     /// The next chunk of the document, and whether another follows.
-    fn next_chunk(&mut self) -> Result<(Vec<u8>, bool), ApiError> {
-        let mut text = Vec::new();
-        let (kind, form, before) = (self.kind, &self.form, &mut self.before);
-        let has_more = self.reading.next(|object| {
-            text.extend(std::mem::replace(before, ",".into()).into_bytes());
-            text.extend(form.of(kind, object).to_string().into_bytes());
-            text.len() < CHUNK_BYTES
-        })?;
+    async fn next_chunk(&mut self) -> Result<(Vec<u8>, bool), ApiError> {
+        let (mut text, (objects, has_more)) = (Vec::new(), self.reading.next().await?);
+        for object in objects {
+            text.extend(std::mem::replace(&mut self.before, ",".into()).into_bytes());
+            text.extend(self.form.of(self.reading.model(), object).to_string().into_bytes());
+        }
         if !has_more {
             let begin = if self.before == "," { "" } else { &self.before };
             let end = format!("{begin}],\"metadata\":{}}}\n", self.reading.metadata()?);
@@ -83,25 +78,25 @@ impl Writing {
 
 impl Form {
     /// The document up to its first item.
-    fn head(&self, kind: &Kind) -> String {
+    fn head(&self, model: &Model) -> String {
         let (version, name, items) = match self {
-            Form::Whole => (kind.api_version(), format!("{}List", kind.kind), "\"items\"".into()),
+            Form::Whole => (model.kind.api_version(), model.list_kind(), "\"items\"".into()),
             Form::Metadata => {
                 ("meta.k8s.io/v1".into(), "PartialObjectMetadataList".into(), "\"items\"".into())
             }
             Form::Table { .. } => {
-                let columns = tables::definitions(kind);
+                let columns = model.columns();
                 ("meta.k8s.io/v1".into(), "Table".into(), format!("\"columnDefinitions\":{columns},\"rows\""))
             }
         };
-        format!("{{\"kind\":\"{name}\",\"apiVersion\":\"{version}\",{items}:[")
+        format!("{{\"kind\":{},\"apiVersion\":\"{version}\",{items}:[", json!(name))
     }
 
-    fn of(&self, kind: &Kind, object: Object) -> Value {
+    fn of(&self, model: &Model, object: Object) -> Value {
         match self {
-            Form::Whole => list::item(api::older::in_version_of(kind, object)),
+            Form::Whole => list::item(model.kind, api::older::in_version_of(model.kind, object)),
             Form::Metadata => partial(&object),
-            Form::Table { now, include } => tables::row(kind, &object, *now, *include),
+            Form::Table { now, include } => model.row(&object, *now, *include),
         }
     }
 }
@@ -113,14 +108,20 @@ pub fn partial(object: &Object) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use api::keys;
     use api::selector::{FieldSelector, LabelSelector};
+    use api::{Kind, keys};
 
     use super::*;
-    use crate::objects::list::Selection;
+    use crate::objects::list::{CHUNK_BYTES, Selection};
 
     /// The document of a list of `count` ConfigMaps, joined from its chunks, and the length of the longest chunk.
-    fn written(count: usize, form: Form, labels: &str, limit: usize, token: Option<&str>) -> (Value, usize) {
+    async fn written(
+        count: usize,
+        form: Form,
+        labels: &str,
+        limit: usize,
+        token: Option<&str>,
+    ) -> (Value, usize) {
         let kind = Kind::by_name("ConfigMap").unwrap();
         let entries: Vec<_> = (0..count)
             .map(|n| {
@@ -131,18 +132,18 @@ mod tests {
             })
             .collect();
         let selection = Selection {
-            kind,
+            model: Model::builtin(kind),
             namespace: None,
             labels: LabelSelector::parse(labels).unwrap(),
             fields: FieldSelector::parse(kind, "").unwrap(),
             opener: Default::default(),
         };
         let reading = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();
-        let before = form.head(kind);
-        let mut writing = Writing { kind, form, reading, before };
+        let before = form.head(reading.model());
+        let mut writing = Writing { form, reading, before };
         let (mut text, mut longest) = (Vec::new(), 0);
         loop {
-            let (next_chunk, has_more) = writing.next_chunk().unwrap();
+            let (next_chunk, has_more) = writing.next_chunk().await.unwrap();
             longest = longest.max(next_chunk.len());
             text.extend(next_chunk);
             if !has_more {
@@ -151,35 +152,35 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_long_list_is_sent_in_short_chunks_that_form_one_document() {
-        let (list, longest) = written(4_000, Form::Whole, "", 0, None);
+    #[tokio::test]
+    async fn a_long_list_is_sent_in_short_chunks_that_form_one_document() {
+        let (list, longest) = written(4_000, Form::Whole, "", 0, None).await;
         assert_eq!((list["kind"].as_str(), list["apiVersion"].as_str()), (Some("ConfigMapList"), Some("v1")));
         let items = list["items"].as_array().unwrap();
         assert_eq!((items.len(), &items[3_999]["metadata"]["name"]), (4_000, &json!("m03999")));
         assert!(items[0]["kind"].is_null() && list["metadata"]["continue"].is_null());
         assert!(longest < 2 * CHUNK_BYTES, "{longest}");
         let table = || Form::Table { now: Timestamp::UNIX_EPOCH, include: tables::Include::None };
-        assert_eq!(written(3, table(), "", 0, None).0["rows"].as_array().map(Vec::len), Some(3));
+        assert_eq!(written(3, table(), "", 0, None).await.0["rows"].as_array().map(Vec::len), Some(3));
         // More objects are scanned than one chunk allows.
         assert_eq!(
-            written(4_000, Form::Metadata, "n=3999", 0, None).0["items"].as_array().map(Vec::len),
+            written(4_000, Form::Metadata, "n=3999", 0, None).await.0["items"].as_array().map(Vec::len),
             Some(1)
         );
-        assert_eq!(written(4_000, Form::Whole, "n=x", 0, None).0["items"], json!([]));
+        assert_eq!(written(4_000, Form::Whole, "n=x", 0, None).await.0["items"], json!([]));
     }
 
-    #[test]
-    fn pages_are_consecutive_and_report_the_remaining_count() {
-        let (first, _) = written(300, Form::Whole, "", 200, None);
+    #[tokio::test]
+    async fn pages_are_consecutive_and_report_the_remaining_count() {
+        let (first, _) = written(300, Form::Whole, "", 200, None).await;
         assert_eq!(first["metadata"]["remainingItemCount"], 100);
         let token = first["metadata"]["continue"].as_str();
-        let (last, _) = written(300, Form::Whole, "", 200, token);
+        let (last, _) = written(300, Form::Whole, "", 200, token).await;
         assert_eq!(
             (last["items"].as_array().unwrap().len(), &last["items"][0]["metadata"]["name"]),
             (100, &json!("m00200"))
         );
         assert!(last["metadata"]["continue"].is_null());
-        assert!(written(200, Form::Whole, "", 200, None).0["metadata"]["continue"].is_null());
+        assert!(written(200, Form::Whole, "", 200, None).await.0["metadata"]["continue"].is_null());
     }
 }

@@ -50,14 +50,7 @@ pub async fn answer(
         sources.push(objects.get(resources::target(&source, name), Freshness::Any).await?);
     } else {
         let selection = resources::selection(objects, &source, &query).await?;
-        let mut reader = PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?;
-        let mut take = |object| {
-            sources.push(object);
-            true
-        };
-        while reader.next(&mut take)? {
-            tokio::task::yield_now().await;
-        }
+        sources = PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?.rest().await?;
     }
     let node_of = |object: &Object| {
         if kind.namespaced { Pod::of(object).spec().node_name().into() } else { object.name().into() }
@@ -67,7 +60,7 @@ pub async fn answer(
     let body = match source.name {
         Some(name) => items.next().ok_or(ApiError::NotFound { resource: kind.resource(), name })?.0,
         None => {
-            let items: Vec<Value> = items.map(list::item).collect();
+            let items: Vec<Value> = items.map(|object| list::item(kind, object)).collect();
             json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": items})
         }
     };

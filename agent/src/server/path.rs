@@ -39,8 +39,11 @@ pub struct Resource {
     pub subresource: Option<String>,
 }
 
+/// Finds a kind by group, version and plural.
+type Kinds<'a> = &'a dyn Fn(&str, &str, &str) -> Option<&'static Kind>;
+
 /// Parses a path without its trailing slash.
-pub fn parse(path: &str) -> Result<Route, ApiError> {
+pub fn parse(path: &str, kinds: Kinds<'_>) -> Result<Route, ApiError> {
     let parts: Vec<String> = path.split('/').skip(1).map(unescape).collect();
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
@@ -59,13 +62,13 @@ pub fn parse(path: &str) -> Result<Route, ApiError> {
         ["skein", "v1", rest @ ..] => Ok(Route::Own(rest.join("/"))),
         ["api", version] => Ok(Route::GroupVersion(String::new(), (*version).into())),
         ["apis", group, version] => Ok(Route::GroupVersion((*group).into(), (*version).into())),
-        ["api", version, rest @ ..] => resource("", version, rest),
-        ["apis", group, version, rest @ ..] => resource(group, version, rest),
+        ["api", version, rest @ ..] => resource("", version, rest, kinds),
+        ["apis", group, version, rest @ ..] => resource(group, version, rest, kinds),
         _ => Err(ApiError::NoSuchPath),
     }
 }
 
-fn resource(group: &str, version: &str, rest: &[&str]) -> Result<Route, ApiError> {
+fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Result<Route, ApiError> {
     let mut reviews = REVIEWS.iter().filter(|kind| (kind.group, kind.version) == (group, version));
     let (within, plural) = match rest {
         ["namespaces", namespace, plural] => (Some(*namespace), *plural),
@@ -78,14 +81,14 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Result<Route, ApiError
     // `namespaces/NS/status` is a subresource of a namespace, `namespaces/NS/pods` a collection within it.
     let (namespace, rest) = match rest {
         ["namespaces", namespace, tail @ ..]
-            if !tail.is_empty() && Kind::by_path(group, version, tail[0]).is_some() =>
+            if !tail.is_empty() && kinds(group, version, tail[0]).is_some() =>
         {
             (Some(*namespace), tail)
         }
         other => (None, other),
     };
     let (plural, tail) = rest.split_first().ok_or(ApiError::NoSuchPath)?;
-    let kind = Kind::by_path(group, version, plural).ok_or(ApiError::NoSuchPath)?;
+    let kind = kinds(group, version, plural).ok_or(ApiError::NoSuchPath)?;
     if namespace.is_some() && !kind.namespaced {
         return Err(ApiError::NoSuchPath);
     }
@@ -181,7 +184,7 @@ mod tests {
     /// Kind, namespace, name and subresource, `-` for what is absent.
     fn named(path: &str) -> String {
         let text = |part: Option<String>| part.unwrap_or_else(|| "-".into());
-        match parse(path) {
+        match parse(path, &Kind::by_path) {
             Ok(Route::Resource(r)) => {
                 format!("{} {} {} {}", r.kind.kind, text(r.namespace), text(r.name), text(r.subresource))
             }

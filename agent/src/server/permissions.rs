@@ -218,7 +218,7 @@ mod tests {
         ] {
             let (method, uri) = request.split_once(' ').unwrap();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-            let route = path::parse(path).unwrap();
+            let route = path::parse(path, &api::Kind::by_path).unwrap();
             let asked = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
             let found = asked.permissions(Some(&route))[0];
             assert_eq!(

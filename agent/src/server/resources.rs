@@ -5,7 +5,7 @@ use api::document::Document;
 use api::errors::ApiError;
 use api::patch::PatchFormat;
 use api::selector::{FieldSelector, LabelSelector};
-use api::{Object, decode, tables};
+use api::{decode, tables};
 use hyper::body::Incoming;
 use hyper::{Method, Request};
 use serde_json::{Value, json};
@@ -147,8 +147,8 @@ pub(super) async fn selection(
     let labels = LabelSelector::parse(query.get("labelSelector").unwrap_or(""))
         .map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let fields = field_selector(resource, query.get("fieldSelector").unwrap_or(""))?;
-    let opener = objects.opener(resource.kind).await?;
-    Ok(Selection { kind: resource.kind, namespace: resource.namespace.clone(), labels, fields, opener })
+    let (model, opener) = (objects.model(resource.kind).await?, objects.opener(resource.kind).await?);
+    Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, opener })
 }
 
 async fn collection(objects: &Objects, resource: &Resource, accept: Accept, query: &Query) -> Reply {
@@ -174,18 +174,19 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
         () if accept.metadata_only => Form::Metadata,
         () => Form::Whole,
     };
-    lists::answer(resource.kind, form, reading)
+    lists::answer(form, reading).await
 }
 
 async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept, query: &Query) -> Reply {
     let object = objects.get(target(resource, name), freshness(query)?).await?;
+    let model = objects.model(resource.kind).await?;
     if resource.subresource.as_deref() == Some("scale") {
-        return Ok(http::json(200, &scale_of(&object)));
+        return Ok(http::json(200, &model.scale_of(&object)));
     }
     if accept.table {
-        let row = tables::row(resource.kind, &object, clock::wall(), include(query.get("includeObject")));
+        let row = model.row(&object, clock::wall(), include(query.get("includeObject")));
         let metadata = json!({"resourceVersion": object.resource_version()});
-        return Ok(http::json(200, &tables::table(resource.kind, vec![row], metadata, true)));
+        return Ok(http::json(200, &tables::table(model.columns(), vec![row], metadata)));
     }
     Ok(http::json(200, &if accept.metadata_only { partial(&object) } else { object.0 }))
 }
@@ -250,22 +251,6 @@ async fn patch(
     Ok(written_answer(200, objects.patch(target(resource, name), format, &patch, options).await?))
 }
 
-/// The `Scale` document (autoscaling/v1) of an object with replicas.
-fn scale_of(object: &Object) -> Value {
-    let mut metadata = json!({});
-    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
-        metadata[field] = object.0["metadata"][field].clone();
-    }
-    let selector = LabelSelector::from_object(&object.0["spec"]["selector"])
-        .map(|found| found.to_string())
-        .unwrap_or_default();
-    json!({
-        "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
-        "spec": {"replicas": object.int("/spec/replicas")},
-        "status": {"replicas": object.int("/status/replicas"), "selector": selector},
-    })
-}
-
 async fn scale(
     objects: &Objects,
     resource: &Resource,
@@ -273,15 +258,16 @@ async fn scale(
     options: WriteOptions,
     mut make: impl FnMut(&Value) -> Result<Value, ApiError>,
 ) -> Reply {
+    let model = objects.model(resource.kind).await?;
     let written = objects.change(target(resource, name), options, |current| {
-        let mut wanted = make(&scale_of(current))?;
+        let mut wanted = make(&model.scale_of(current))?;
         let found = decode::decode("autoscaling.v1.Scale", &mut wanted);
         if !found.mistyped.is_empty() {
             return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
         let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(0);
         let mut new = current.clone();
-        new.set(&["spec", "replicas"], json!(replicas));
+        new.set(&model.replicas_path(), json!(replicas));
         match wanted.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
             Some(revision) if !revision.is_empty() => {
                 new.set(&["metadata", "resourceVersion"], json!(revision))
@@ -292,7 +278,7 @@ async fn scale(
         }
         Ok(new)
     });
-    Ok(http::json(200, &scale_of(&written.await?)))
+    Ok(http::json(200, &model.scale_of(&written.await?)))
 }
 
 async fn delete_options(query: &Query, request: Request<Incoming>) -> Result<DeleteOptions, ApiError> {
@@ -336,12 +322,7 @@ async fn delete_collection(
     let options = delete_options(query, request).await?;
     let view = objects.view(Freshness::Linearizable).await?;
     let mut reading = PageReader::begin(view, selection, 0, None)?;
-    let mut selected = Vec::new();
-    let mut take = |object| {
-        selected.push(object);
-        true
-    };
-    while reading.next(&mut take)? {}
+    let selected = reading.rest().await?;
     for object in &selected {
         let target = Target { kind: resource.kind, namespace: object.namespace(), name: object.name() };
         match objects.delete(target, &options).await {
@@ -349,9 +330,10 @@ async fn delete_collection(
             Err(error) => return Err(error),
         }
     }
-    let (kind, items) = (resource.kind, selected.into_iter().map(list::item).collect::<Vec<_>>());
+    let model = reading.model();
+    let items: Vec<Value> = selected.into_iter().map(|object| list::item(model.kind, object)).collect();
     Ok(http::json(
         200,
-        &json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": reading.metadata()?, "items": items}),
+        &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reading.metadata()?, "items": items}),
     ))
 }

@@ -8,21 +8,20 @@ use api::errors::ApiError;
 use api::{Object, tables};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use raft_store::{Change, Compacted, Revision, View};
+use raft_store::{Compacted, Entry, Revision, View};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::http::{self, Accept, Reply};
 use super::include;
+use super::lists::partial;
 use super::path::Query;
 use crate::clock::{self, spawn};
-use crate::objects::list::Selection;
+use crate::objects::list::{CHUNK_BYTES, Selection};
 use crate::objects::{Freshness, Objects};
 use crate::timing;
 
-/// Bytes of events after which a chunk is sent.
-const CHUNK: usize = 64 << 10;
 /// Changes or objects scanned before a chunk is sent or the task yields.
 const SCAN_LIMIT: usize = 4_096;
 /// Chunks that wait for a slow client.
@@ -30,11 +29,11 @@ const CHUNKS: usize = 2;
 
 struct Watch {
     selection: Selection,
-    table: bool,
+    accept: Accept,
     include: tables::Include,
     with_definitions: bool,
     bookmarks: bool,
-    /// Provides newer keys for sealed objects.
+    /// Provides newer keys for sealed objects, and newer definitions of custom ones.
     objects: Option<Objects>,
 }
 
@@ -55,7 +54,7 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
         seconds.map_or(timing::WATCH_TIMEOUT, |seconds| std::time::Duration::from_secs(seconds.min(86_400)));
     let watch = Watch {
         selection,
-        table: accept.table,
+        accept,
         include: include(query.get("includeObject")),
         with_definitions: true,
         bookmarks: query.is_true("allowWatchBookmarks"),
@@ -111,6 +110,8 @@ async fn run(
         let mut last = if watch.bookmarks && has_all { watch.bookmark(seen, false) } else { Vec::new() };
         last.extend(line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
         let _ = out.send(last).await;
+    } else if let Err(Gone::Failed(error)) = ended {
+        let _ = out.send(line("ERROR", error.to_status())).await;
     }
 }
 
@@ -134,7 +135,12 @@ enum Gone {
     Client,
     /// The history begins after what the client has seen.
     History(Revision),
+    /// A conversion webhook failed.
+    Failed(ApiError),
 }
+
+/// An object before and after a change, where it exists and is selected.
+type Transition = [Option<Object>; 2];
 
 impl From<Compacted> for Gone {
     fn from(compacted: Compacted) -> Gone {
@@ -154,8 +160,9 @@ impl Watch {
         let mut from: Option<Vec<u8>> = None;
         loop {
             let view = views.borrow().clone();
-            let (mut chunk, next) = self.page(&view, at, from.as_deref())?;
+            let (added, next) = self.page(&view, at, from.as_deref())?;
             drop(view);
+            let mut chunk = self.events(added).await?;
             if next.is_none() && initial {
                 chunk.extend(self.bookmark(at, true));
             }
@@ -179,12 +186,16 @@ impl Watch {
         loop {
             let view = views.borrow_and_update().clone();
             self.renew_keys(&view).await;
-            let (chunk, upto) = self.pull(&view, *seen)?;
+            let is_served = self.renew_model(&view).await;
+            let (changes, upto) = self.pull(&view, *seen)?;
             let is_all = upto >= view.revision();
             // Holding the view while waiting for the client would pin all of its data.
             drop(view);
-            out.send(chunk).await?;
+            out.send(self.events(changes).await?).await?;
             *seen = upto;
+            if is_all && !is_served {
+                return Ok(());
+            }
             // Checked first: with constant changes, the wait for one never times out.
             let due = bookmark.min(out.end);
             let waited = match () {
@@ -214,92 +225,113 @@ impl Watch {
     async fn renew_keys(&mut self, view: &View) {
         if self.selection.opener.is_outdated(view)
             && let Some(objects) = &self.objects
-            && let Ok(newer) = objects.opener(self.selection.kind).await
+            && let Ok(newer) = objects.opener(self.selection.model.kind).await
         {
             self.selection.opener = newer;
         }
     }
 
+    /// Follows a changed definition. Returns whether the kind is still served.
+    async fn renew_model(&mut self, view: &View) -> bool {
+        let Some(objects) = self.objects.as_ref().filter(|_| self.selection.model.is_outdated(view)) else {
+            return true;
+        };
+        let Ok(newer) = objects.model(self.selection.model.kind).await else { return false };
+        self.with_definitions |= newer.columns() != self.selection.model.columns();
+        self.selection.model = newer;
+        true
+    }
+
+    /// Adds the size of a selected entry to `bytes`.
+    fn read(&self, entry: Option<&Entry>, bytes: &mut usize) -> Option<Object> {
+        let object = self.selection.read(entry?).ok()??;
+        *bytes += entry?.value().len();
+        Some(object)
+    }
+
     /// A chunk of what the selection held at a revision, and the key at which the next begins.
     fn page(
-        &mut self,
+        &self,
         view: &View,
         at: Revision,
         from: Option<&[u8]>,
-    ) -> Result<(Vec<u8>, Option<Vec<u8>>), Compacted> {
+    ) -> Result<(Vec<Transition>, Option<Vec<u8>>), Compacted> {
         let prefix = self.selection.prefix();
-        let mut chunk = Vec::new();
+        let (mut added, mut bytes) = (Vec::new(), 0);
         for (scanned, entry) in view.prefix_at(prefix.as_bytes(), from, at)?.enumerate() {
-            if chunk.len() >= CHUNK || scanned >= SCAN_LIMIT {
-                return Ok((chunk, Some(entry.key().to_vec())));
+            if bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT {
+                return Ok((added, Some(entry.key().to_vec())));
             }
-            if let Ok(object) = self.selection.opener.show(entry)
-                && self.selection.matches(&object)
-            {
-                chunk.extend(self.event("ADDED", object));
-            }
+            added.extend(self.read(Some(entry), &mut bytes).map(|object| [None, Some(object)]));
         }
-        Ok((chunk, None))
+        Ok((added, None))
     }
 
     /// A chunk of the changes after a revision, and its last revision. A revision's changes are never split.
-    fn pull(&mut self, view: &View, after: Revision) -> Result<(Vec<u8>, Revision), Compacted> {
+    fn pull(&self, view: &View, after: Revision) -> Result<(Vec<Transition>, Revision), Compacted> {
         let prefix = self.selection.prefix();
-        let (mut chunk, mut upto) = (Vec::new(), after);
+        let (mut changes, mut bytes, mut upto) = (Vec::new(), 0, after);
         for (scanned, change) in view.changes(after)?.enumerate() {
-            if change.revision > upto && (chunk.len() >= CHUNK || scanned >= SCAN_LIMIT) {
-                return Ok((chunk, upto));
+            if change.revision > upto && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
+                return Ok((changes, upto));
             }
             upto = change.revision;
-            if change.key().starts_with(prefix.as_bytes())
-                && let Some((kind, object)) = self.event_for(change)
-            {
-                chunk.extend(self.event(kind, object));
+            if change.key().starts_with(prefix.as_bytes()) {
+                let [before, after] =
+                    [&change.before, &change.after].map(|entry| self.read(entry.as_ref(), &mut bytes));
+                changes.push([before.map(|object| object.with_resource_version(upto.0)), after]);
             }
         }
-        Ok((chunk, after.max(view.revision())))
+        Ok((changes, after.max(view.revision())))
     }
 
-    /// The event for a change: entering the selection is ADDED, and leaving it is DELETED.
-    fn event_for(&self, change: &Change) -> Option<(&'static str, Object)> {
-        let before = change
-            .before
-            .as_ref()
-            .and_then(|entry| self.selection.opener.show(entry).ok())
-            .filter(|object| self.selection.matches(object));
-        let after = change
-            .after
-            .as_ref()
-            .and_then(|entry| self.selection.opener.show(entry).ok())
-            .filter(|object| self.selection.matches(object));
-        match (before, after) {
-            (None, None) => None,
-            (None, Some(object)) => Some(("ADDED", object)),
-            (Some(_), Some(object)) => Some(("MODIFIED", object)),
-            (Some(object), None) => Some(("DELETED", object.with_resource_version(change.revision.0))),
+    /// The events for these changes: entering the selection is ADDED, and leaving it is DELETED.
+    async fn events(&mut self, mut changes: Vec<Transition>) -> Result<Vec<u8>, Gone> {
+        self.selection
+            .model
+            .convert(changes.iter_mut().flatten().flatten().collect())
+            .await
+            .map_err(Gone::Failed)?;
+        let mut chunk = Vec::new();
+        for change in changes {
+            let (name, object) =
+                match change.map(|object| object.filter(|object| self.selection.matches(object))) {
+                    [None, None] => continue,
+                    [None, Some(object)] => ("ADDED", object),
+                    [Some(_), Some(object)] => ("MODIFIED", object),
+                    [Some(object), None] => ("DELETED", object),
+                };
+            chunk.extend(line(name, self.shown(object)));
         }
+        Ok(chunk)
     }
 
-    fn event(&mut self, kind: &str, object: Object) -> Vec<u8> {
-        if !self.table {
-            return line(kind, api::older::in_version_of(self.selection.kind, object).0);
+    fn shown(&mut self, object: Object) -> Value {
+        let model = &self.selection.model;
+        if self.accept.metadata_only {
+            return partial(&object);
         }
-        let row = tables::row(self.selection.kind, &object, clock::wall(), self.include);
+        if !self.accept.table {
+            return api::older::in_version_of(model.kind, object).0;
+        }
+        let definitions =
+            if std::mem::take(&mut self.with_definitions) { model.columns() } else { json!([]) };
         let metadata = json!({"resourceVersion": object.resource_version()});
-        let definitions = std::mem::take(&mut self.with_definitions);
-        line(kind, tables::table(self.selection.kind, vec![row], metadata, definitions))
+        tables::table(definitions, vec![model.row(&object, clock::wall(), self.include)], metadata)
     }
 
     fn bookmark(&self, revision: Revision, initial_end: bool) -> Vec<u8> {
-        let kind = self.selection.kind;
+        let kind = self.selection.model.kind;
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if initial_end {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        if self.table {
-            return line("BOOKMARK", tables::table(kind, Vec::new(), metadata, false));
+        if self.accept.table {
+            return line("BOOKMARK", tables::table(json!([]), Vec::new(), metadata));
         }
-        line("BOOKMARK", json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata}))
+        let object =
+            Object(json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata}));
+        line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })
     }
 }
 

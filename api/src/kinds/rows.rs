@@ -1,5 +1,6 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod definitions;
 mod metrics;
 mod reviews;
 mod skein;
@@ -44,7 +45,7 @@ pub static OLDER: [Kind; 1] = [Kind {
 }];
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 41] = [
+pub static KINDS: [Kind; 42] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -536,6 +537,7 @@ pub static KINDS: [Kind; 41] = [
         cells: tables::rest::lease,
         ..BASE
     },
+    definitions::DEFINITION,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,
     skein::IMAGE,

@@ -82,7 +82,12 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
 fn takes_part(work: &Work) -> bool {
     let starts_changes = matches!(
         work,
-        Work::Deployment(_) | Work::CronJob(_) | Work::Namespace(_) | Work::Classes | Work::Rebalance
+        Work::Deployment(_)
+            | Work::CronJob(_)
+            | Work::Namespace(_)
+            | Work::Definition(_)
+            | Work::Classes
+            | Work::Rebalance
     );
     !starts_changes
         && !matches!(work, Work::Endpoints(_) | Work::Ingresses | Work::Balancers | Work::ExpireEvents)

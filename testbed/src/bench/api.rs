@@ -3,6 +3,7 @@
 
 mod access;
 mod client;
+mod definitions;
 mod peer;
 mod workload;
 
@@ -59,10 +60,11 @@ impl<S: System + Sync> Server<'_, S> {
 }
 
 /// Measures the named operations, or all of them. Numbers replace the default client counts. With `access` as the
-/// first argument, the peer is skein itself, used by an administrator.
+/// first argument, the peer is skein itself, used by an administrator. With `definitions`, it is a cluster without any.
 pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchError> {
-    let is_access = arguments.first().is_some_and(|first| first == "access");
-    let selection = parse(&arguments[usize::from(is_access)..])?;
+    let [is_access, is_custom] =
+        ["access", "definitions"].map(|mode| arguments.first().is_some_and(|first| first == mode));
+    let selection = parse(&arguments[usize::from(is_access || is_custom)..])?;
     let settings = BedConfig::new("bench-api", 3, directory.join("api"));
     let cluster = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
     let ours = Server { name: "skein", store: &cluster, endpoint: leader_endpoint(&cluster)? };
@@ -76,6 +78,21 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
             ACCESS_ROUNDS,
             directory,
         );
+    }
+    if is_custom {
+        let before = cluster.memory("VmRSS:");
+        let megabytes = ours.request(definitions::populate)? as f64 / 1e6;
+        let added: Vec<f64> =
+            cluster.memory("VmRSS:").iter().zip(before).map(|(after, before)| after - before).collect();
+        println!(
+            "{} definitions of {megabytes:.0} MB in all add {added:.0?} MB to the agents",
+            definitions::COUNT
+        );
+        let settings = BedConfig::new("bench-plain", 3, directory.join("plain"));
+        let other = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
+        let plain = Server { name: "without", store: &other, endpoint: leader_endpoint(&other)? };
+        plain.request(workload::populate)?;
+        return compare(&ours, &plain, selection, ACCESS_ROUNDS, directory);
     }
     let reference = peer::Peer::start(&directory.join("apiserver"))?;
     let peer = Server { name: peer::NAME, store: &reference.etcd, endpoint: reference.endpoint.clone() };

@@ -1,6 +1,9 @@
 //! Traefik, Prometheus and Patroni use the API from pods with their tokens, while the database's node is killed.
 //! `scripts/setup.sh programs` installs them.
 
+#[path = "programs_operators.rs"]
+mod operators;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use api::ingress::{ACME_RETRY, ACME_SELF_CHECK};
 use api::typed::{ClusterIssuer, Ingress, IngressTLS, Issuer};
-use api::{Object, keys};
+use api::{Kind, Object, keys};
 use ingress::Challenges;
 use raft_store::View;
 use serde_json::{Value, json};
@@ -37,6 +37,10 @@ fn desired_certificates(
     let served = |one: &&Object| !Ingress::of(one).status().load_balancer().ingress().is_empty();
     for ingress in ingresses.ours().into_iter().filter(served) {
         let Some((kind, name)) = api::ingress::issuer(ingress) else { continue };
+        let kind = if kind == Issuer::KIND.kind { Issuer::KIND } else { ClusterIssuer::KIND };
+        if view.get(definition_key(kind).as_bytes()).is_some() {
+            continue;
+        }
         let issuer = issuer_settings(ingress, kind, name, view);
         let listed = Ingress::of(ingress).spec().tls();
         let absent = listed.is_empty().then_some(IngressTLS::new(&Value::Null));
@@ -58,8 +62,12 @@ fn desired_certificates(
     all
 }
 
-fn issuer_settings(ingress: &Object, kind: &str, name: &str, view: &View) -> Result<IssuerSettings, String> {
-    let kind = if kind == Issuer::KIND.kind { Issuer::KIND } else { ClusterIssuer::KIND };
+/// Once this definition exists, cert-manager handles the issuers of this kind.
+fn definition_key(kind: &Kind) -> String {
+    api::definitions::key(kind.group, kind.plural)
+}
+
+fn issuer_settings(ingress: &Object, kind: &Kind, name: &str, view: &View) -> Result<IssuerSettings, String> {
     let entry = view.get(keys::object(kind, ingress.namespace(), name).as_bytes());
     let issuer = entry.and_then(|entry| Object::from_slice(entry.value()).ok());
     let issuer = issuer.ok_or_else(|| format!("{} {name} not found", kind.kind))?;
@@ -88,7 +96,8 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     let (mut leadership, mut ingresses) = (cluster.store.leadership(), Ingresses::new());
     while let Ok(Some(epoch)) = leadership.wait_for(|now| now.epoch.is_some()).await.map(|now| now.epoch) {
         let issuers = [Issuer::KIND, ClusterIssuer::KIND];
-        let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&issuers);
+        let changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&issuers);
+        let mut changes = issuers.iter().fold(changes, |changes, kind| changes.key(definition_key(kind)));
         let leader = Arc::new(Leader::new(cluster.clone(), objects.clone(), epoch));
         let mut tasks: BTreeMap<(String, String), Task> = BTreeMap::new();
         loop {

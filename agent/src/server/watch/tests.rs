@@ -19,14 +19,21 @@ async fn rest(mut body: http::Chunks) -> Vec<Value> {
 
 fn of_all(kind: &'static Kind) -> Watch {
     let selection = Selection {
-        kind,
+        model: crate::objects::model::Model::builtin(kind),
         namespace: None,
         labels: LabelSelector::parse("").unwrap(),
         fields: FieldSelector::parse(kind, "").unwrap(),
         opener: Default::default(),
     };
     let include = tables::Include::Metadata;
-    Watch { selection, table: false, include, with_definitions: true, bookmarks: true, objects: None }
+    Watch {
+        selection,
+        accept: Accept::default(),
+        include,
+        with_definitions: true,
+        bookmarks: true,
+        objects: None,
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,111 @@
+//! The cluster's CustomResourceDefinitions, parsed once for each revision.
+//!
+//! Routing and discovery need only a summary. A definition's schemas are compiled when one of its objects is first
+//! read or written on this node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use api::definitions::{self, status, summary};
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::typed::CustomResourceDefinition;
+use api::{Object, keys};
+use custom::columns::Columns;
+use custom::schema::Schema;
+use raft_store::{Entry, View};
+use tokio::sync::{OnceCell, Semaphore};
+
+use crate::store::decode_object;
+
+/// The number of validations and compilations that run at once. More wait, and built-in kinds keep their CPU time.
+const CONCURRENT_JOBS: usize = 4;
+
+#[derive(Default)]
+pub struct Catalog(Mutex<BTreeMap<Vec<u8>, Arc<Definition>>>);
+
+/// One revision of a CustomResourceDefinition.
+pub struct Definition {
+    pub entry: Entry,
+    pub summary: Object,
+    /// The served versions.
+    pub kinds: Vec<&'static Kind>,
+    compiled: OnceCell<Arc<Versions>>,
+}
+
+/// By version name.
+pub type Versions = BTreeMap<String, Version>;
+
+pub struct Version {
+    pub schema: Schema,
+    pub columns: Columns,
+}
+
+impl Catalog {
+    pub fn get(&self, view: &View, group: &str, plural: &str) -> Option<Arc<Definition>> {
+        let entry = view.get(definitions::key(group, plural).as_bytes())?;
+        // `a.b` in the group `c` has the same key as `a` in `b.c`.
+        self.of(view, entry)
+            .filter(|found| CustomResourceDefinition::of(&found.summary).spec().group() == group)
+    }
+
+    pub fn all(&self, view: &View) -> Vec<Arc<Definition>> {
+        let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
+        view.prefix(prefix.as_bytes(), None).filter_map(|entry| self.of(view, entry)).collect()
+    }
+
+    /// The kind that a path names. An established definition replaces the built-in kind with the same resource.
+    pub fn resolve(&self, view: &View, group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
+        let found = definitions::may_define(group, plural).then(|| self.get(view, group, plural)).flatten();
+        match found.filter(|found| status::is_true(&found.summary, status::ESTABLISHED)) {
+            Some(found) => found.kinds.iter().copied().find(|kind| kind.version == version),
+            None => Kind::by_path(group, version, plural),
+        }
+    }
+
+    fn of(&self, view: &View, entry: &Entry) -> Option<Arc<Definition>> {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) =
+            lock().get(entry.key()).filter(|known| known.entry.mod_revision() == entry.mod_revision())
+        {
+            return Some(known.clone());
+        }
+        let summary = summary::of_definition(entry.value())?;
+        let kinds = definitions::served(&summary);
+        let parsed = Arc::new(Definition { entry: entry.clone(), summary, kinds, compiled: OnceCell::new() });
+        let mut known = lock();
+        // Forgets deleted and replaced definitions, but not those that are newer than this view.
+        known.retain(|key, one| {
+            let revision = one.entry.mod_revision();
+            revision > view.revision() || view.get(key).is_some_and(|now| now.mod_revision() == revision)
+        });
+        known.entry(entry.key().to_vec()).or_insert_with(|| parsed.clone());
+        Some(parsed)
+    }
+}
+
+impl Definition {
+    pub async fn versions(&self) -> Result<Arc<Versions>, ApiError> {
+        let compile = |entry: Entry| {
+            let whole = decode_object(&entry)?;
+            let versions = CustomResourceDefinition::of(&whole).spec().versions().map(|version| {
+                let schema = Schema::compile(&version.schema().json()["openAPIV3Schema"]);
+                (version.name().into(), Version { schema, columns: Columns::of(version) })
+            });
+            Ok(Arc::new(versions.collect()))
+        };
+        let entry = self.entry.clone();
+        self.compiled.get_or_try_init(|| compute(move || compile(entry))).await.cloned()
+    }
+}
+
+/// Runs CPU-bound work away from the threads that serve requests.
+pub async fn compute<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    static JOBS: Semaphore = Semaphore::const_new(CONCURRENT_JOBS);
+    // The job keeps its permit even if the client disconnects.
+    let permit = JOBS.acquire().await;
+    let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+    done.map_err(|error| ApiError::Internal(error.to_string()))?
+}

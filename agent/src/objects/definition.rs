@@ -1,0 +1,54 @@
+//! The API rules of CustomResourceDefinitions. A definition is established by the write that creates it, unless its names are taken.
+
+use api::definitions::{self, CERT_MANAGER, status, summary};
+use api::errors::ApiError;
+use api::typed::CustomResourceDefinition;
+use api::{Object, duration, keys};
+use raft_store::{View, version};
+
+use crate::clock;
+use crate::store::TransactionBuilder;
+
+pub fn prepare(definition: &mut Object) {
+    CustomResourceDefinition::edit(definition).status().remove();
+}
+
+pub fn establish(
+    old: Option<&Object>,
+    new: &mut Object,
+    view: &View,
+) -> Result<TransactionBuilder, ApiError> {
+    if view.version() < version::EXTENSIONS {
+        let why = "custom resources need skein 0.2.0 or later on every node: finish the upgrade first";
+        return Err(ApiError::Forbidden(why.into()));
+    }
+    // A write to the status, which may remove stored versions, is taken as it is.
+    if old.is_some_and(|old| old.generation() == new.generation()) {
+        return Ok(TransactionBuilder::new());
+    }
+    status::record_storage_version(new);
+    let (prefix, suffix) =
+        (keys::prefix(CustomResourceDefinition::KIND, None), format!(".{}", new.text("/spec/group")));
+    let entries =
+        view.prefix(prefix.as_bytes(), None).filter(|entry| entry.key().ends_with(suffix.as_bytes()));
+    let others: Vec<Object> = entries.filter_map(|entry| summary::of_definition(entry.value())).collect();
+    let group: Vec<&Object> =
+        others.iter().filter(|other| other.text("/spec/group") == new.text("/spec/group")).collect();
+    status::accept_names(new, &group, &duration::rfc3339(clock::wall()));
+    Ok(TransactionBuilder::new())
+}
+
+pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
+    let (group, plural) = (definition.text("/spec/group"), definition.text("/spec/names/plural"));
+    let built_in = api::kinds::Registry::builtin().by_plural(group, plural).filter(|_| group == CERT_MANAGER);
+    let is_new = view.get(definitions::key(group, plural).as_bytes()).is_none();
+    let in_use = built_in
+        .filter(|kind| is_new && view.prefix(keys::prefix(kind, None).as_bytes(), None).next().is_some());
+    let warning = |kind: &api::Kind| {
+        format!(
+            "skein's built-in ACME client no longer uses {}: cert-manager must now renew their certificates",
+            kind.plural
+        )
+    };
+    in_use.map(warning).into_iter().collect()
+}

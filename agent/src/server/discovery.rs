@@ -1,0 +1,89 @@
+//! Serves the discovery and OpenAPI documents of the built-in and custom kinds, and resolves paths to kinds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::discovery::Discovery;
+use api::errors::ApiError;
+use api::{definitions, openapi};
+use hyper::Method;
+use raft_store::View;
+
+use super::http::{self, Accept, Reply};
+use super::path::{self, Route};
+use crate::objects::catalog::{self, Definition};
+use crate::objects::{Freshness, Objects};
+use crate::store::decode_object;
+
+/// How long discovery waits for the newest definitions before it answers from the local state.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Parses a path with the definitions that this node knows.
+pub fn route(objects: &Objects, path: &str) -> Result<Route, ApiError> {
+    path::parse(path, &|group, version, plural| {
+        objects.catalog.resolve(&objects.store.view(), group, version, plural)
+    })
+}
+
+/// Whether a request may depend on a definition that was acknowledged elsewhere and has not reached this node.
+pub fn needs_newest_definitions(method: &Method, path: &str, route: &Result<Route, ApiError>) -> bool {
+    match route {
+        // A read checks its own freshness.
+        Ok(Route::Resource(resource)) => {
+            method != Method::GET && definitions::may_define(resource.kind.group, resource.kind.plural)
+        }
+        Ok(_) => false,
+        Err(_) => {
+            matches!(path.split('/').collect::<Vec<_>>()[..], ["", "apis", group, _, _, ..] if group.contains('.'))
+        }
+    }
+}
+
+async fn newest(objects: &Objects) -> View {
+    let has_leader = objects.store.leader().is_some();
+    let confirmed =
+        async { if has_leader { objects.view(Freshness::Linearizable).await.ok() } else { None } };
+    tokio::time::timeout(LEADER_TIMEOUT, confirmed)
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| objects.store.view())
+}
+
+pub async fn answer(objects: &Objects, route: Route, accept: Accept) -> Reply {
+    let is_core =
+        matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
+    let all = if is_core { Vec::new() } else { objects.catalog.all(&newest(objects).await) };
+    let served = Discovery::with(all.iter().flat_map(|definition| definition.kinds.iter().copied()));
+    let document = match route {
+        Route::Core | Route::Groups if accept.aggregated => {
+            return Ok(http::discovery(&served.aggregated(is_core)));
+        }
+        Route::Core => Some(api::discovery::versions()),
+        Route::Groups => Some(served.group_list()),
+        Route::Group(name) => served.group(&name),
+        Route::GroupVersion(group, version) => served.resource_list(&group, &version),
+        Route::OpenApiIndex => {
+            let revisions =
+                all.iter().flat_map(|one| one.kinds.iter().map(|kind| (*kind, one.entry.mod_revision().0)));
+            Some(openapi::index(revisions))
+        }
+        Route::OpenApi(path) => return open_api(path, all).await,
+        _ => None,
+    };
+    document.map(|document| http::json(200, &document)).ok_or(ApiError::NoSuchPath)
+}
+
+/// Documents with custom kinds are built for each request, because keeping them would double the memory of the definitions.
+async fn open_api(path: String, all: Vec<Arc<Definition>>) -> Reply {
+    let kind_in = |one: &Definition| one.kinds.iter().copied().find(|kind| openapi::path_of(kind) == path);
+    let members: Vec<_> = all.iter().filter_map(|one| Some((kind_in(one)?, one.entry.clone()))).collect();
+    if members.is_empty() {
+        return openapi::v3(&path).map(|document| http::json(200, document)).ok_or(ApiError::NoSuchPath);
+    }
+    catalog::compute(move || {
+        let custom = members.iter().filter_map(|(kind, entry)| Some((*kind, decode_object(entry).ok()?)));
+        Ok(http::text(200, "application/json", openapi::v3_with(&path, custom)))
+    })
+    .await
+}

@@ -1,0 +1,129 @@
+//! The status of a CustomResourceDefinition: its accepted names, conditions and stored versions.
+
+use serde_json::{Value, json};
+
+use crate::Object;
+use crate::typed::CustomResourceDefinition;
+
+pub const ESTABLISHED: &str = "Established";
+pub const TERMINATING: &str = "Terminating";
+const NAMES_ACCEPTED: &str = "NamesAccepted";
+
+/// The annotation that a definition in one of Kubernetes' own groups needs.
+pub const APPROVAL: &str = "api-approved.kubernetes.io";
+
+/// The names that must be unique in a group. Those with `true` share the namespace of kinds, and the others that of resources.
+const UNIQUE: [(&str, bool, &str); 5] = [
+    ("plural", false, "PluralConflict"),
+    ("singular", false, "SingularConflict"),
+    ("shortNames", false, "ShortNamesConflict"),
+    ("kind", true, "KindConflict"),
+    ("listKind", true, "ListKindConflict"),
+];
+
+pub fn is_true(definition: &Object, name: &str) -> bool {
+    let mut conditions = CustomResourceDefinition::of(definition).status().conditions();
+    conditions.any(|condition| condition.type_() == name && condition.status() == "True")
+}
+
+pub fn is_protected(group: &str) -> bool {
+    let within =
+        |domain| group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+    within("k8s.io") || within("kubernetes.io")
+}
+
+/// Sets a condition, given as type, status, reason and message.
+pub(super) fn set(
+    definition: &mut Object,
+    (name, holds, reason, message): (&str, bool, &str, &str),
+    time: &str,
+) {
+    let status = if holds { "True" } else { "False" };
+    let mut new = json!({"type": name, "status": status, "reason": reason, "message": message, "lastTransitionTime": time});
+    let mut conditions = definition.list("/status/conditions").to_vec();
+    match conditions.iter_mut().find(|old| old["type"] == name) {
+        Some(old) => {
+            if old["status"] == status {
+                new["lastTransitionTime"] = old["lastTransitionTime"].take();
+            }
+            *old = new;
+        }
+        None => conditions.push(new),
+    }
+    definition.set(&["status", "conditions"], conditions.into());
+}
+
+/// Adds the storage version to those in which objects may be stored.
+pub fn record_storage_version(definition: &mut Object) {
+    let Some(name) = super::storage_version(definition).map(|version| json!(version.name())) else { return };
+    let mut stored = definition.list("/status/storedVersions").to_vec();
+    if !stored.contains(&name) {
+        stored.push(name);
+        definition.set(&["status", "storedVersions"], stored.into());
+    }
+}
+
+/// Accepts the names that no other definition of the group uses, and establishes the definition once all are accepted.
+pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
+    let (wanted, mut accepted) = (&definition.0["spec"]["names"], json!({"kind": "", "plural": ""}));
+    let mut conflict = None;
+    for (field, is_kind, reason) in UNIQUE {
+        let before = &definition.0["status"]["acceptedNames"][field];
+        let is_taken = |name: &&str| {
+            // Definitions that were created at the same moment can both hold a name. The later one reports it.
+            let is_held = words(before).any(|own| own == *name);
+            let rivals = group.iter().filter(|other| other.name() != definition.name());
+            rivals
+                .filter(|other| !is_held || order(other) < order(definition))
+                .any(|other| holds(other, is_kind, name))
+        };
+        let taken = words(&wanted[field]).find(is_taken);
+        conflict = taken.map(|name| (reason, format!("\"{name}\" is already in use"))).or(conflict);
+        let value = if taken.is_some() { before } else { &wanted[field] };
+        if words(value).next().is_some() {
+            accepted[field] = value.clone();
+        }
+    }
+    if words(&wanted["categories"]).next().is_some() {
+        accepted["categories"] = wanted["categories"].clone();
+    }
+    definition.set(&["status", "acceptedNames"], accepted);
+    report_approval(definition, time);
+    let (reason, message) = conflict.clone().unwrap_or(("NoConflicts", "no conflicts found".into()));
+    set(definition, (NAMES_ACCEPTED, conflict.is_none(), reason, &message), time);
+    if conflict.is_none() {
+        set(
+            definition,
+            (ESTABLISHED, true, "InitialNamesAccepted", "the initial names have been accepted"),
+            time,
+        );
+    } else if !is_true(definition, ESTABLISHED) {
+        set(definition, (ESTABLISHED, false, "NotAccepted", "not all names are accepted"), time);
+    }
+}
+
+fn report_approval(definition: &mut Object, time: &str) {
+    let is_protected = is_protected(definition.text("/spec/group"));
+    let Some(approval) = definition.annotation(APPROVAL).filter(|_| is_protected) else { return };
+    let (holds, reason, message) = match approval.starts_with("unapproved") {
+        true => (false, "UnapprovedAnnotation", format!("not approved: {approval:?}")),
+        false => (true, "ApprovedAnnotation", format!("approved in {approval}")),
+    };
+    set(definition, ("KubernetesAPIApprovalPolicyConformant", holds, reason, &message), time);
+}
+
+fn order(definition: &Object) -> (&str, &str) {
+    (definition.text("/metadata/creationTimestamp"), definition.name())
+}
+
+fn holds(definition: &Object, is_kind: bool, name: &str) -> bool {
+    let accepted = &definition.0["status"]["acceptedNames"];
+    let fields = UNIQUE.iter().filter(|(_, of_kind, _)| *of_kind == is_kind);
+    fields.flat_map(|(field, ..)| words(&accepted[field])).any(|held| held == name)
+}
+
+/// A name, or the names in a list.
+fn words(value: &Value) -> impl Iterator<Item = &str> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    items.iter().filter_map(Value::as_str).filter(|word| !word.is_empty())
+}

@@ -1,0 +1,143 @@
+//! CustomResourceDefinitions: accepts names that have become free, and deletes a terminating definition after its objects.
+//!
+//! The cache holds only summaries of definitions and custom objects. [`complete`] turns a write to one into a write of
+//! the whole object.
+
+use api::definitions::{self, CLEANUP, status, summary};
+use api::kinds::Kind;
+use api::typed::CustomResourceDefinition;
+use api::{Object, keys};
+use jiff::SignedDuration;
+use raft_store::View;
+
+use super::cache::{Cache, Cached};
+use super::key::ObjectKey;
+use super::queue::{Queue, Work};
+use super::step::{Context, Step};
+use super::{garbage, removal};
+
+/// The maximum number of objects deleted at once. Each deletion queues the definition again.
+const MAX_DELETIONS: usize = 500;
+
+/// Whether the cache holds summaries of this kind.
+fn is_summarized(kind: &Kind) -> bool {
+    kind.is_custom() || kind == CustomResourceDefinition::KIND
+}
+
+/// Reads a stored object as the cache holds it.
+pub fn read(kind: &Kind, stored: &[u8]) -> Option<Object> {
+    match is_summarized(kind) {
+        true if kind.is_custom() => summary::of_custom(stored),
+        true => summary::of_definition(stored),
+        false => Object::from_slice(stored).ok(),
+    }
+}
+
+/// Replaces the summaries that a step writes with whole objects. If they outgrow the step, its remaining writes are
+/// planned again: a step with several summaries only removes owner references, each independently.
+pub fn complete(step: &mut Step, view: &View) {
+    let is_partial = |(kind, object): &(&Kind, Object)| is_summarized(kind) && summary::is_summary(object);
+    if !step.writes.iter().any(|(_, write)| write.object.as_ref().is_some_and(is_partial)) {
+        return;
+    }
+    step.write_size = 0;
+    for (key, write) in std::mem::take(&mut step.writes) {
+        if !step.has_capacity() {
+            step.requeue = true;
+            return;
+        }
+        match write.object {
+            None => step.delete(key),
+            Some(written) if is_partial(&written) => {
+                let stored = view.get(key.as_str().as_bytes());
+                // It is gone if a deletion is in flight, whose result queues the work again.
+                let Some(whole) = stored.and_then(|entry| summary::complete(&written.1, entry.value()))
+                else {
+                    return;
+                };
+                step.put(key, written.0, whole);
+            }
+            Some((kind, object)) => step.put(key, kind, object),
+        }
+    }
+}
+
+/// The key and kind of any stored object whose kind is known.
+pub fn parse_key(cache: &Cache, bytes: &[u8]) -> Option<(ObjectKey, &'static Kind)> {
+    ObjectKey::parse(bytes).or_else(|| {
+        let text = std::str::from_utf8(bytes).ok()?;
+        let (group, plural) = keys::resource(text)?;
+        let kind = cache.custom_kind(&definitions::key(group, plural))?;
+        Some((ObjectKey::stored(text), kind))
+    })
+}
+
+fn group_of<'a>(
+    cache: &'a Cache,
+    definition: &'a Object,
+) -> impl Iterator<Item = (&'a ObjectKey, &'a Cached)> {
+    let group = |object| CustomResourceDefinition::of(object).spec().group();
+    cache
+        .of_kind(CustomResourceDefinition::KIND)
+        .filter(move |(_, other)| group(&other.object) == group(definition))
+}
+
+/// Queues the definitions that a change of this object affects.
+pub fn on_change(cache: &Cache, changed: &Cached, queue: &mut Queue) {
+    if changed.kind == CustomResourceDefinition::KIND {
+        queue.extend(group_of(cache, &changed.object).map(|(key, _)| Work::Definition(key.clone())));
+    } else if changed.kind.is_custom() || changed.kind.group == definitions::CERT_MANAGER {
+        let key = ObjectKey::stored(&definitions::key(changed.kind.group, changed.kind.plural));
+        queue.extend(cache.get(&key).filter(|own| own.object.is_deleting()).map(|_| Work::Definition(key)));
+    }
+}
+
+pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
+    let Some(cached) = cx.cached(key) else { return Vec::new() };
+    let mut step = Step::default();
+    if !cached.object.is_deleting() {
+        let group: Vec<&Object> =
+            group_of(cx.cache, &cached.object).map(|(_, other)| &other.object).collect();
+        let mut object = cached.object.clone();
+        status::accept_names(&mut object, &group, &cx.time());
+        step.put_changed(key, cached, object);
+        return vec![step];
+    }
+    // A definition that was never established has not taken over the built-in kind's objects.
+    let is_established = status::is_true(&cached.object, status::ESTABLISHED);
+    let kind = cx
+        .cache
+        .custom_kind(key.as_str())
+        .filter(|kind| is_established || kind.group != definitions::CERT_MANAGER);
+    let is_patient = cached.object.finalizers().contains(&CLEANUP);
+    let mut objects = kind.into_iter().flat_map(|kind| cx.cache.of_kind(kind)).peekable();
+    if objects.peek().is_some() {
+        let pending = objects.filter(|(_, one)| !is_patient || !one.object.is_deleting());
+        let delete = |(key, one): (&ObjectKey, &Cached)| {
+            let mut step = Step::default();
+            if is_patient {
+                removal::remove(cx, key, one, &mut step)
+            } else {
+                removal::finish(key, one, &mut step)
+            }
+            step
+        };
+        return pending.take(MAX_DELETIONS).map(delete).collect();
+    }
+    if kind.is_some_and(|kind| has_garbage(cx, kind)) {
+        step.wake = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok();
+    } else if cached.object.finalizers().iter().all(|name| *name == CLEANUP) {
+        step.delete(key.clone());
+    } else {
+        step.put_changed(key, cached, garbage::without_finalizer(&cached.object, CLEANUP));
+    }
+    vec![step]
+}
+
+/// Whether dependents of this kind are still to be collected. Without the definition, their owners would not count as gone.
+fn has_garbage(cx: &Context<'_>, kind: &Kind) -> bool {
+    let names_kind =
+        |object: &Object| object.meta().owner_references().any(|owner| garbage::is_of(owner, kind));
+    let mut dependents = cx.cache.all().map(|(_, cached)| &cached.object).filter(|object| names_kind(object));
+    dependents.any(|object| !object.is_deleting() && garbage::is_collectable(cx, object))
+}

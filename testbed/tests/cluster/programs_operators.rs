@@ -1,0 +1,113 @@
+//! A kopf operator, Traefik and k9s work with custom resources, also after the leader's node is killed.
+
+use serde_json::{Value, json};
+use testbed::{Kind, images};
+
+use super::{copy, curl};
+use crate::custom_resources::definition;
+use crate::services::sh;
+use crate::world::{World, app, pod};
+
+/// Traefik waits until it can list each of these.
+const TRAEFIK_KINDS: &str = "IngressRoute IngressRouteTCP IngressRouteUDP Middleware MiddlewareTCP ServersTransport \
+    ServersTransportTCP TLSOption TLSStore TraefikService";
+
+fn start(world: &World, node: usize, name: &str, line: &str) {
+    let mut pod = pod(name, line, "Always");
+    let spec = &mut pod["spec"];
+    (spec["nodeName"], spec["serviceAccountName"]) = (json!(world.host(node).name()), json!("operator"));
+    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+    spec["containers"][0]["image"] = json!("postgres-python:15");
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+    if name == "traefik" {
+        spec["containers"][0]["ports"] = json!([{"containerPort": 8000, "hostPort": 8000}]);
+    }
+    world.apply(node, &pod);
+}
+
+/// Runs k9s in a terminal until its screen has shown all these words.
+fn k9s_shows(world: &World, node: usize, view: &str, words: &[&str]) {
+    let line = format!(
+        "stty cols 200 rows 50; exec /srv/k9s --kubeconfig /srv/kubeconfig --splashless --readonly -c {view}"
+    );
+    let script = format!("tail -f /dev/null | HOME=/srv TERM=xterm script -qfec '{line}' /dev/null");
+    let k9s = world.host(node).spawn(["sh", "-c", &script]).unwrap();
+    world.until(&format!("k9s shows {words:?}"), || words.iter().all(|word| k9s.stdout().contains(word)));
+}
+
+#[test]
+fn operators_follow_custom_resources_through_a_killed_leader() {
+    let world = &World::of(3, "operators");
+    let node = world.follower();
+    let (srv, cache) = (world.host(node).srv_path(), images::cache());
+    for name in ["bin/traefik", "kopf", "../k9s/bin/k9s"] {
+        copy(world, name, node);
+    }
+    std::fs::write(srv.join("greetings.py"), include_str!("../../programs/greetings.py")).unwrap();
+    std::fs::copy(images::postgres_with_python(&cache).unwrap(), srv.join("python.tar")).unwrap();
+    let setup = "skein load /srv/python.tar && skein kubeconfig > /srv/kubeconfig && skein create serviceaccount operator &&
+        skein create clusterrolebinding operator --clusterrole=cluster-admin --serviceaccount=default:operator";
+    sh(world, node, setup);
+    let mut greetings = definition("example.test", "v1", "Greeting", "greetings");
+    greetings["spec"]["versions"][0]["additionalPrinterColumns"] =
+        json!([{"name": "Text", "type": "string", "jsonPath": ".spec.text"}]);
+    world.apply(node, &greetings);
+    for kind in TRAEFIK_KINDS.split_whitespace() {
+        world.apply(node, &definition("traefik.io", "v1alpha1", kind, &format!("{}s", kind.to_lowercase())));
+    }
+    start(
+        world,
+        node,
+        "kopf",
+        "PYTHONPATH=/srv/kopf exec python3 -m kopf run --standalone -n default /srv/greetings.py",
+    );
+    start(
+        world,
+        node,
+        "traefik",
+        "exec /srv/traefik --providers.kubernetescrd --entrypoints.web.address=:8000 --global.checknewversion=false",
+    );
+    let mut web = app("web", 1);
+    web["spec"]["template"]["spec"]["nodeName"] = json!(world.host(node).name());
+    world.apply(node, &web);
+    sh(world, node, "skein expose deployment/web --port=8080");
+
+    let until = |what: &str, test: &dyn Fn() -> bool| {
+        let (limit, interval) = (std::time::Duration::from_secs(180), std::time::Duration::from_millis(200));
+        let logs = "for p in kopf traefik; do skein logs --tail 30 $p 2>&1; done; true";
+        let reached = testbed::clock::poll(limit, interval, || test().then_some(()));
+        assert!(reached.is_some(), "{what}: {}", sh(world, node, logs));
+    };
+    let both_follow = |name: &str| {
+        let greeting = json!({"apiVersion": "example.test/v1", "kind": "Greeting", "metadata": {"name": name}, "spec": {"text": "bonjour"}});
+        let rule = json!({"kind": "Rule", "match": format!("Host(`{name}`)"), "services": [{"name": "web", "port": 8080}]});
+        world.apply(node, &greeting);
+        world.apply(node, &json!({"apiVersion": "traefik.io/v1alpha1", "kind": "IngressRoute", "metadata": {"name": name}, "spec": {"routes": [rule]}}));
+        until("the operator reports in the status", &|| {
+            world.get(node, "greeting", name)["status"]["created"]["configMap"] == name
+        });
+        assert_eq!(world.get(node, "configmap", name)["data"]["text"], "bonjour");
+        let (host, address) = (format!("host: {name}"), format!("{}:8000", world.host(node).address()));
+        until("Traefik serves the route", &|| curl(world, &["-H", &host, &address]) == "hello\n");
+    };
+    both_follow("before");
+    assert_eq!(
+        world.get(node, "greeting", "before")["metadata"]["finalizers"].as_array().map(Vec::len),
+        Some(1)
+    );
+
+    let leader = world.status(node).unwrap()["leader"].clone();
+    world.bed.host(leader.as_str().unwrap()).unwrap().kill(Kind::Silent).unwrap();
+    world.until("another node leads", || {
+        world.status(node).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
+    });
+    sh(world, node, "skein delete greeting before --wait=false");
+    until("the finalizer has run", &|| world.get(node, "configmap", "goodbye-before").is_object());
+    until("the object and its dependent are gone", &|| {
+        ["greeting", "configmap"].iter().all(|kind| world.get(node, kind, "before") == Value::Null)
+    });
+    both_follow("after");
+
+    k9s_shows(world, node, "greetings", &["TEXT", "bonjour"]);
+    k9s_shows(world, node, "events", &["REASON", "greeting/after"]);
+}

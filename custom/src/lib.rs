@@ -5,4 +5,5 @@
 pub mod columns;
 pub mod conversion;
 pub mod definition;
+mod rules;
 pub mod schema;

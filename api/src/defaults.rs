@@ -92,6 +92,7 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             );
         }
         "core.v1.ServiceSpec" => service(map),
+        "core.v1.ReplicationController" => labels_from_template(map),
         "autoscaling.v2.HorizontalPodAutoscalerSpec"
             if map.get("metrics").is_none_or(|all| all[0].is_null()) =>
         {
@@ -135,6 +136,19 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             resources.for_each(requests_from_limits);
         }
         _ => {}
+    }
+}
+
+/// A ReplicationController's selector and its own labels default to its template's labels.
+fn labels_from_template(map: &mut Map<String, Value>) {
+    let labels = map.get("spec").and_then(|spec| spec.pointer("/template/metadata/labels"));
+    let Some(labels) = labels.filter(|labels| **labels != json!({})).cloned() else { return };
+    for (part, field) in [("spec", "selector"), ("metadata", "labels")] {
+        if let Some(part) = crate::decode::ensure_map(map, part)
+            && part.get(field).and_then(Value::as_object).is_none_or(Map::is_empty)
+        {
+            part.insert(field.into(), labels.clone());
+        }
     }
 }
 

@@ -215,7 +215,7 @@ mod tests {
             ("", "pods", "log", "get", true),
             ("", "pods", "log", "create", false),
             ("*", "*", "*", "*", true),
-            ("", "podtemplates", "", "get", false),
+            ("", "componentstatuses", "", "get", false),
             ("authentication.k8s.io", "selfsubjectreviews", "", "list", false),
         ] {
             assert_eq!(is_served(group, resource, below, verb), served, "{verb} {resource}.{group}/{below}");

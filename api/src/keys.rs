@@ -7,7 +7,7 @@ use crate::kinds::{Kind, Registry};
 pub const OBJECTS: &str = "o/";
 
 fn collection(kind: &Kind) -> String {
-    let group = if kind.group.is_empty() { "core" } else { kind.group };
+    let group = Some(crate::older::stored_id(kind).group).filter(|group| !group.is_empty()).unwrap_or("core");
     format!("{OBJECTS}{group}/{}/", kind.plural)
 }
 

@@ -97,7 +97,7 @@ impl Kind {
 
     /// The storage version, if this is an older one.
     pub fn newer(&self) -> Option<&'static Kind> {
-        Registry::builtin().get(self.id()).filter(|row| row.version != self.version)
+        Registry::builtin().get(crate::older::stored_id(self)).filter(|row| *row != self)
     }
 
     /// Resolves a plural, singular or short name, optionally with its group (`deployments.apps`).

@@ -12,8 +12,8 @@ use std::fmt;
 use crate::errors::Cause;
 use crate::kinds::Kind;
 use crate::typed::{
-    Container, ControllerRevision, CronJob, DaemonSet, Deployment, Job, Pod, PodTemplateSpec, ReplicaSet,
-    StatefulSet, Workload,
+    Container, ControllerRevision, CronJob, DaemonSet, Deployment, Job, Pod, PodTemplate, PodTemplateSpec,
+    ReplicaSet, ReplicationController, StatefulSet, Workload,
 };
 use crate::{Object, containers};
 
@@ -211,9 +211,13 @@ pub fn is_label(key: &str) -> bool {
 pub fn template<'a>(kind: &Kind, object: &'a Object) -> Option<PodTemplateSpec<'a>> {
     match kind.id() {
         Pod::ID => Some(PodTemplateSpec::of(object)),
-        Deployment::ID | ReplicaSet::ID | StatefulSet::ID | DaemonSet::ID | Job::ID => {
-            Some(Workload::of(object).spec().template())
-        }
+        PodTemplate::ID => Some(PodTemplate::of(object).template()),
+        Deployment::ID
+        | ReplicaSet::ID
+        | ReplicationController::ID
+        | StatefulSet::ID
+        | DaemonSet::ID
+        | Job::ID => Some(Workload::of(object).spec().template()),
         CronJob::ID => Some(CronJob::of(object).spec().job_template().spec().template()),
         ControllerRevision::ID => {
             Some(Workload::new(ControllerRevision::of(object).data().json()).spec().template())

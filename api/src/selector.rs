@@ -4,6 +4,8 @@ use serde_json::{Map, Value};
 
 use crate::kinds::Kind;
 use crate::object::Object;
+use crate::older::event;
+use crate::typed::{Event, ReplicationController, Workload};
 
 /// One requirement of a label selector.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +54,15 @@ impl LabelSelector {
             });
         }
         Ok(LabelSelector(requirements))
+    }
+
+    /// The selector of a workload. That of a ReplicationController is a plain map.
+    pub fn of_workload(workload: &Object) -> Result<LabelSelector, SelectorError> {
+        let selector = Workload::of(workload).spec().selector().json();
+        match (workload.api_version(), workload.kind() == ReplicationController::KIND.kind) {
+            ("v1", true) => Ok(LabelSelector(equalities(selector.as_object()))),
+            _ => LabelSelector::from_object(selector),
+        }
     }
 
     /// The pods that a PodDisruptionBudget is about: none without a selector, all of its namespace with an empty one.
@@ -168,6 +179,9 @@ fn bracketed(text: &str) -> Result<Vec<String>, SelectorError> {
     Ok(inner.split(',').map(|value| value.trim().to_string()).collect())
 }
 
+/// An Event without one is selected by its `reportingComponent`.
+const EVENT_SOURCE: &str = "/source/component";
+
 /// A field selector: `spec.nodeName=a,status.phase!=Running`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSelector(Vec<FieldTerm>);
@@ -189,6 +203,7 @@ impl FieldSelector {
     pub fn matches(&self, object: &Object) -> bool {
         self.0.iter().all(|term| {
             let found = match object.0.pointer(&term.pointer) {
+                None if term.pointer == EVENT_SOURCE => object.text("/reportingComponent").to_string(),
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None => String::new(),
                 Some(other) => other.to_string(),
@@ -225,9 +240,21 @@ fn parse_term(kind: &Kind, part: &str) -> Result<FieldTerm, SelectorError> {
             names.join(", ")
         )));
     }
-    // The only field that selectors call by another name than documents do.
-    let field = if field == "status.successful" { "status.succeeded" } else { field };
-    Ok(FieldTerm { pointer: format!("/{}", field.replace('.', "/")), value: value.to_string(), equal })
+    let pointer = format!("/{}", stored_name(kind, field).replace('.', "/"));
+    Ok(FieldTerm { pointer, value: value.to_string(), equal })
+}
+
+/// The path in a stored object, for the fields that selectors call by another name.
+fn stored_name(kind: &Kind, field: &str) -> String {
+    match (kind.id(), field) {
+        (crate::typed::Job::ID, "status.successful") => "status.succeeded".into(),
+        (Event::ID, "source") => "source.component".into(),
+        (event::ID, _) => {
+            let renamed = event::RENAMED.iter().find(|(_, name)| field.starts_with(name));
+            renamed.map_or(field.into(), |(stored, name)| field.replacen(name, stored, 1))
+        }
+        _ => field.into(),
+    }
 }
 
 #[cfg(test)]

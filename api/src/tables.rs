@@ -95,6 +95,7 @@ pub const REPLICA_SET: &[Column] = &[
     wide("Images"),
     wide("Selector"),
 ];
+pub const POD_TEMPLATE: &[Column] = &[NAME, column("Containers"), column("Images"), column("Pod Labels")];
 pub const JOB: &[Column] = &[
     NAME,
     column("Status"),
@@ -231,7 +232,7 @@ pub fn row(kind: &Kind, object: &Object, now: Timestamp, include: Include) -> Va
         Include::Metadata => json!({
             "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.0["metadata"],
         }),
-        Include::Object => object.0.clone(),
+        Include::Object => crate::older::in_version_of(kind, object.clone()).0,
     };
     json!({"cells": (kind.cells)(object, now), "object": carried})
 }
@@ -342,19 +343,27 @@ pub fn config_map(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![json!(object.name()), json!(count("data") + count("binaryData")), created(object, now)]
 }
 
+/// Events that were written through events.k8s.io have other fields for their times, count and source.
 pub fn event(object: &Object, now: Timestamp) -> Vec<Value> {
-    let seen = |field: &str| json!(age(object.0.get(field).and_then(Value::as_str), now));
-    let kind = object.text("/involvedObject/kind").to_lowercase();
+    let first_set =
+        |pointers: &[&str]| pointers.iter().map(|at| object.text(at)).find(|text| !text.is_empty());
+    let seen = |pointers: &[&str]| json!(age(first_set(pointers), now));
+    let mut target = object.text("/involvedObject/kind").to_lowercase();
+    if let Some(name) = first_set(&["/involvedObject/name"]) {
+        target = format!("{target}/{name}");
+    }
+    let component = first_set(&["/source/component", "/reportingComponent"]).unwrap_or("");
+    let instance = first_set(&["/source/host", "/reportingInstance"]);
     vec![
-        seen("lastTimestamp"),
+        seen(&["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"]),
         json!(object.text("/type")),
         json!(object.text("/reason")),
-        json!(format!("{kind}/{}", object.text("/involvedObject/name"))),
+        json!(target),
         json!(object.text("/involvedObject/fieldPath")),
-        json!(object.text("/source/component")),
+        json!(instance.map_or(component.into(), |instance| format!("{component}, {instance}"))),
         json!(object.text("/message").trim_end()),
-        seen("firstTimestamp"),
-        json!(object.int("/count").to_string()),
+        seen(&["/firstTimestamp", "/eventTime"]),
+        json!(object.int("/series/count").max(object.int("/count")).max(1).to_string()),
         json!(object.name()),
     ]
 }

@@ -140,6 +140,11 @@ impl OwnerReference<'_> {
         self.controller() == Some(true)
     }
 
+    /// The owner's kind, if it is one that keeps a number of interchangeable pods.
+    pub fn replicating_kind(self) -> Option<&'static Kind> {
+        [ReplicaSet::KIND, ReplicationController::KIND].into_iter().find(|kind| self.is(kind))
+    }
+
     /// Whether the owner has this kind's group and name. A reference without an `apiVersion` matches by name.
     pub fn is(self, kind: &Kind) -> bool {
         let group = self.api_version().split_once('/').map_or("", |(group, _)| group);

@@ -7,6 +7,7 @@ pub mod cron_job;
 pub mod data;
 pub mod disruption_budget;
 pub mod endpoints;
+pub(crate) mod event;
 pub mod ingress;
 pub mod job;
 pub mod network;
@@ -94,7 +95,7 @@ fn items<'a>(
         .map(move |(index, item)| (format!("{at}[{index}]"), item))
 }
 
-fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result<(), ApiError> {
+pub(crate) fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result<(), ApiError> {
     if causes.is_empty() {
         return Ok(());
     }

@@ -22,7 +22,8 @@ const DEFAULT_TOLERANCE: f64 = 0.1;
 pub fn target_kind(autoscaler: &Object) -> Option<&'static Kind> {
     let target = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref();
     let group = target.api_version().split('/').next().unwrap_or("");
-    let is_named = |kind: &Kind| kind.kind == target.kind() && (group.is_empty() || group == kind.group);
+    let is_in_group = |kind: &Kind| ["", kind.group, kind.api_version().as_str()].contains(&group);
+    let is_named = |kind: &Kind| kind.kind == target.kind() && is_in_group(kind);
     KINDS.iter().find(|kind| is_named(kind) && kind.subresources.contains(&"scale"))
 }
 
@@ -66,7 +67,8 @@ impl Autoscaler {
         let current = workload.map_or(0, |workload| Workload::of(workload).spec().replicas());
         let (mut desired, mut reason, mut metrics) = (current, String::new(), Vec::new());
         if workload.is_none() {
-            let why = "the target must be an existing Deployment, StatefulSet or ReplicaSet";
+            let why =
+                "the target must be an existing Deployment, StatefulSet, ReplicaSet or ReplicationController";
             set("AbleToScale", false, "FailedGetScale", why);
         } else if max < min {
             // Earlier releases stored such autoscalers.

@@ -26,7 +26,12 @@ pub fn reconcile(cx: &Context<'_>, view: &View) -> Step {
 fn is_expired(entry: &Entry, now: Timestamp) -> bool {
     let Ok(event) = Object::from_slice(entry.value()) else { return false };
     let event = Event::of(&event);
-    let times = [event.last_timestamp(), event.event_time(), event.metadata().creation_timestamp()];
+    let times = [
+        event.series().last_observed_time(),
+        event.last_timestamp(),
+        event.event_time(),
+        event.metadata().creation_timestamp(),
+    ];
     let seen = times.into_iter().find_map(Time::timestamp);
     seen.and_then(|seen| seen.checked_add(RETENTION).ok()).is_some_and(|end| end < now)
 }

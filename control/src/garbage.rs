@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use api::Object;
 use api::kinds::Kind;
 use api::typed::{
-    DaemonSet, Deployment, Job, Namespace, OwnerReference, PersistentVolumeClaim, ReplicaSet, StatefulSet,
+    DaemonSet, Deployment, Job, Namespace, OwnerReference, PersistentVolumeClaim, ReplicaSet,
+    ReplicationController, StatefulSet,
 };
 
 use super::cache::{Cached, owner_uids};
@@ -51,7 +52,8 @@ fn non_matching_controller<'a>(
     if *kind == PersistentVolumeClaim::KIND {
         return None;
     }
-    let selecting = [Deployment::ID, ReplicaSet::ID, StatefulSet::ID, DaemonSet::ID, Job::ID];
+    let selecting =
+        [Deployment::ID, ReplicaSet::ID, ReplicationController::ID, StatefulSet::ID, DaemonSet::ID, Job::ID];
     let selects = selecting.contains(&owner.kind.id()) && !owner.object.is_deleting();
     let selector = selects.then(|| queue::selector(owner)).flatten()?;
     (!selector.matches(object.labels())).then_some((key, owner))

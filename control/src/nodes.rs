@@ -7,7 +7,9 @@
 mod failover;
 
 use api::typed::ConditionStatus::False;
-use api::typed::{Job, Node, Pod, PodPhase, PodTemplateSpec, ReplicaSet, StatefulSet, Taint};
+use api::typed::{
+    Job, Node, Pod, PodPhase, PodTemplateSpec, ReplicaSet, ReplicationController, StatefulSet, Taint,
+};
 use api::{Object, containers};
 use jiff::SignedDuration;
 use serde_json::json;
@@ -155,8 +157,9 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
             return Some(step);
         }
         let owner = pod.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
-        let is_replaced = owner
-            .is_some_and(|(_, owner)| matches!(owner.kind.id(), ReplicaSet::ID | StatefulSet::ID | Job::ID));
+        let is_replaced = owner.is_some_and(|(_, owner)| {
+            matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
+        });
         let is_rescheduled = containers::is(&cached.object, containers::RESCHEDULE);
         match (failover::decide(cx, cached, pod, pod.deleting), agent_down) {
             (Decision::Abandon, _) if is_replaced && !pod.deleting => {}

@@ -12,7 +12,7 @@ use api::selector::LabelSelector;
 use api::typed::{
     AddressPool, ControllerRevision, CronJob, DaemonSet, Deployment, EndpointSlice, Endpoints, Event, Image,
     Ingress, IngressClass, Job, Namespace, Node, PersistentVolumeClaim, Pod, PodDisruptionBudget,
-    PriorityClass, ReplicaSet, Service, StatefulSet, Workload,
+    PriorityClass, ReplicaSet, ReplicationController, Service, StatefulSet,
 };
 
 use super::cache::{Cache, Cached, has_labels, owner_uids};
@@ -32,6 +32,7 @@ pub enum Work {
     Collect(ObjectKey),
     Namespace(String),
     Deployment(ObjectKey),
+    /// Also a ReplicationController.
     ReplicaSet(ObjectKey),
     StatefulSet(ObjectKey),
     DaemonSet(ObjectKey),
@@ -51,7 +52,8 @@ pub enum Work {
 }
 
 /// The kinds whose controllers create pods.
-const POD_OWNERS: [&Kind; 4] = [ReplicaSet::KIND, StatefulSet::KIND, DaemonSet::KIND, Job::KIND];
+const POD_OWNERS: [&Kind; 5] =
+    [ReplicaSet::KIND, ReplicationController::KIND, StatefulSet::KIND, DaemonSet::KIND, Job::KIND];
 
 /// Pending work, in order of priority.
 pub type Queue = BTreeSet<Work>;
@@ -135,7 +137,7 @@ impl WorkQueue {
 
 /// Whether the controllers cache objects of this kind.
 pub fn is_cached(kind: &Kind) -> bool {
-    !matches!(kind.id(), Event::ID | Image::ID)
+    !matches!(api::older::stored_id(kind), Event::ID | Image::ID)
 }
 
 /// The endpoints of the cluster's own API.
@@ -184,6 +186,11 @@ pub fn on_change(
                 queue.extend(kinds.filter_map(|(key, cached)| controller(key, cached)));
                 on_unreachable_nodes(cache, queue);
             }
+        }
+        // Its selector can change, so it may have pods to release.
+        ReplicationController::ID if before.map(selector) != after.map(selector) => {
+            let pods = cache.dependents(cached.object.uid());
+            queue.extend(pods.map(|(key, _)| Work::Collect(key.clone())));
         }
         // The Job may no longer adopt an orphaned pod that kept the tracking finalizer for it.
         Job::ID => {
@@ -266,7 +273,7 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
 fn controller(key: &ObjectKey, cached: &Cached) -> Option<Work> {
     match cached.kind.id() {
         Deployment::ID => Some(Work::Deployment(key.clone())),
-        ReplicaSet::ID => Some(Work::ReplicaSet(key.clone())),
+        ReplicaSet::ID | ReplicationController::ID => Some(Work::ReplicaSet(key.clone())),
         StatefulSet::ID => Some(Work::StatefulSet(key.clone())),
         DaemonSet::ID => Some(Work::DaemonSet(key.clone())),
         CronJob::ID => Some(Work::CronJob(key.clone())),
@@ -295,8 +302,7 @@ fn queue_adopters(cache: &Cache, kinds: &[&Kind], object: &Object, queue: &mut Q
 
 /// A workload's selector; `None` if it is empty or invalid.
 pub fn selector(cached: &Cached) -> Option<LabelSelector> {
-    let selector = LabelSelector::from_object(Workload::of(&cached.object).spec().selector().json());
-    selector.ok().filter(|selector| !selector.is_empty())
+    LabelSelector::of_workload(&cached.object).ok().filter(|selector| !selector.is_empty())
 }
 
 /// Whether a workload's selector matches an object.

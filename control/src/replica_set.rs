@@ -1,4 +1,5 @@
-//! The ReplicaSet controller: creates and deletes pods to match the replica count.
+//! The controller of ReplicaSets and ReplicationControllers, which differ only in the form of their selector:
+//! creates and deletes pods to match the replica count.
 //!
 //! The pods and the ReplicaSet's status are written in one transaction that compares its revision, so a plan
 //! cannot be applied twice.

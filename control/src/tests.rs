@@ -24,6 +24,7 @@ mod preemption;
 mod preemption_properties;
 mod priorities;
 mod rebalancing;
+mod replication_controllers;
 mod rollbacks;
 mod rollouts;
 mod scale;

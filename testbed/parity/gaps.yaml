@@ -190,13 +190,10 @@
     discovery/groups#1 body.groups[apiextensions.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[apiregistration.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[certificates.k8s.io]: absent != {*}
-    discovery/groups#1 body.groups[events.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[flowcontrol.apiserver.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[resource.k8s.io]: absent != {*}
     discovery/* body*.resources[bindings]: absent != {*}
     discovery/* body*.resources[componentstatuses]: absent != {*}
-    discovery/* body*.resources[podtemplates]: absent != {*}
-    discovery/* body*.resources[replicationcontrollers*]: absent != {*}
     discovery/* body*.resources[ipaddresses]: absent != {*}
     discovery/* body*.resources[servicecidrs*]: absent != {*}
     discovery/* body*.resources[pods*binding]: absent != {*}

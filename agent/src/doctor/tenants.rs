@@ -17,7 +17,7 @@ use crate::store::decode_object;
 const TOPIC: &str = "pod security";
 /// The API groups and resources whose writers decide what runs.
 const WORKLOADS: [(&str, &str); 3] = [
-    ("", "pods pods/ephemeralcontainers"),
+    ("", "pods pods/ephemeralcontainers replicationcontrollers"),
     ("apps", "daemonsets deployments replicasets statefulsets"),
     ("batch", "cronjobs jobs"),
 ];

@@ -57,7 +57,7 @@ fn workload(view: &View, autoscaler: &Object) -> Option<(Object, Vec<Object>)> {
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
     let key = keys::object(target_kind(autoscaler)?, autoscaler.namespace(), name);
     let workload = decode_object(view.get(key.as_bytes())?).ok()?;
-    let selector = LabelSelector::from_object(Workload::of(&workload).spec().selector().json()).ok()?;
+    let selector = LabelSelector::of_workload(&workload).ok()?;
     let prefix = keys::prefix(Pod::KIND, Some(autoscaler.namespace()));
     let pods = view
         .prefix(prefix.as_bytes(), None)

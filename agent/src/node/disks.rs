@@ -189,7 +189,7 @@ fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
     all.filter(waits).collect()
 }
 
-/// Whether a ReplicaSet would replace this pod with one that can be scheduled on another node.
+/// Whether its controller would replace this pod with one that can be scheduled on another node.
 fn is_recreated_elsewhere(view: &View, pod: &Object) -> bool {
     // A pod that tolerates the taint would come back.
     let tolerates = |toleration: Toleration<'_>| match toleration.key() {
@@ -197,10 +197,11 @@ fn is_recreated_elsewhere(view: &View, pod: &Object) -> bool {
         key => key == TAINT,
     };
     let owners = pod.meta().owner_references();
-    let mut owners = owners.filter(|owner| owner.is_controller() && owner.is(ReplicaSet::KIND));
+    let mut owners = owners.filter(|owner| owner.is_controller());
     !Pod::of(pod).spec().tolerations().any(tolerates)
         && owners.any(|owner| {
-            let key = keys::object(ReplicaSet::KIND, pod.namespace(), owner.name());
+            let Some(kind) = owner.replicating_kind() else { return false };
+            let key = keys::object(kind, pod.namespace(), owner.name());
             let set = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
             set.is_some_and(|set| ReplicaSet::of(&set).spec().template().spec().node_name().is_empty())
         })

@@ -142,7 +142,10 @@ fn runs_on(pod: &Object, node: &str) -> bool {
 /// Whether a controller replaces the pod. All other pods restart with the node.
 fn is_replaced(pod: &Object) -> bool {
     let mut owners = pod.meta().owner_references();
-    owners.any(|owner| owner.is_controller() && matches!(owner.kind(), "ReplicaSet" | "StatefulSet" | "Job"))
+    owners.any(|owner| {
+        owner.is_controller()
+            && matches!(owner.kind(), "ReplicaSet" | "ReplicationController" | "StatefulSet" | "Job")
+    })
 }
 
 fn takes_pods(node: &Object) -> bool {

@@ -86,7 +86,9 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
     model.default(new);
-    if kind.counts_generation && old.0.get("spec") != new.0.get("spec") {
+    if kind.counts_generation
+        && ["spec", "template", "endpoints", "ports"].iter().any(|part| old.0.get(part) != new.0.get(part))
+    {
         new.set(&["metadata", "generation"], json!(old.generation() + 1));
     }
 }

@@ -31,7 +31,11 @@ impl DeleteOptions {
         let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).map(String::from);
         DeleteOptions {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
-            propagation: text("/propagationPolicy"),
+            propagation: text("/propagationPolicy").or_else(|| {
+                body["orphanDependents"]
+                    .as_bool()
+                    .map(|orphans| if orphans { "Orphan" } else { "Background" }.into())
+            }),
             uid: text("/preconditions/uid"),
             resource_version: text("/preconditions/resourceVersion"),
             dry_run: body["dryRun"].as_array().is_some_and(|list| !list.is_empty()),
@@ -52,7 +56,11 @@ pub enum Verdict {
 /// Decides how to delete one object.
 pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timestamp) -> Verdict {
     let mut kept = object.clone();
-    let finalizer = match options.propagation.as_deref() {
+    let finalizer = match options
+        .propagation
+        .as_deref()
+        .or((!object.is_deleting()).then_some(Rules::of(kind).propagation))
+    {
         Some("Foreground") => Some("foregroundDeletion"),
         Some("Orphan") => Some("orphan"),
         _ => None,

@@ -8,7 +8,7 @@ use api::ingress::proxies;
 use api::kinds::{GroupKind, Kind};
 use api::{Object, defaults, duration, typed};
 use jiff::Timestamp;
-use raft_store::View;
+use raft_store::{View, version};
 use serde_json::json;
 
 use super::delete::DeleteOptions;
@@ -37,6 +37,8 @@ pub struct Rules {
     pub is_deletable: fn(&str) -> bool,
     /// The objects that use it, which must be deleted first.
     pub users: fn(&Object, &View) -> Vec<String>,
+    /// The propagation policy of a deletion that names none.
+    pub propagation: &'static str,
     /// Its grace period, in seconds.
     pub grace: fn(&Object, &DeleteOptions) -> i64,
     /// Updates an object that is terminating.
@@ -54,12 +56,13 @@ const BASE: Rules = Rules {
     allocations: |_| Vec::new(),
     is_deletable: |_| true,
     users: |_, _| Vec::new(),
+    propagation: "Background",
     grace: |_, _| 0,
     on_terminating: |_, _, _| {},
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 20] = [
+static RULES: [Rules; 22] = [
     Rules {
         kind: typed::Ingress::ID,
         warnings: |object, namespace, view| {
@@ -142,6 +145,14 @@ static RULES: [Rules; 20] = [
         ..BASE
     },
     Rules {
+        kind: typed::ReplicationController::ID,
+        prepare: |object| object.0["status"] = json!({"replicas": 0}),
+        allocate: after_upgrade,
+        propagation: "Orphan",
+        ..BASE
+    },
+    Rules { kind: typed::PodTemplate::ID, allocate: after_upgrade, ..BASE },
+    Rules {
         kind: typed::StatefulSet::ID,
         prepare: |object| object.0["status"] = json!({"availableReplicas": 0, "replicas": 0}),
         ..BASE
@@ -173,6 +184,20 @@ static RULES: [Rules; 20] = [
     },
     BASE,
 ];
+
+/// For kinds that earlier releases do not know: their leaders would neither act on the objects nor delete them.
+fn after_upgrade(
+    _: Option<&Object>,
+    new: &mut Object,
+    view: &View,
+    _: &dyn Fn() -> u64,
+) -> Result<TransactionBuilder, ApiError> {
+    if view.version() >= version::EXTENSIONS {
+        return Ok(TransactionBuilder::new());
+    }
+    let why = "requires all nodes to be upgraded: 'skein cluster status' shows which are not";
+    Err(ApiError::Unavailable(format!("a {} {why}", new.kind())))
+}
 
 fn disruption_budget(object: &mut Object) {
     let counts = ["currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods"];

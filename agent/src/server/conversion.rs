@@ -21,7 +21,10 @@ pub async fn answer(
     request: Request<Incoming>,
 ) -> Reply {
     let is_stream = resource.name.is_none() || Query::parse(request.uri().query()).is_true("watch");
-    if request.method() == Method::GET && is_stream && !accept.table {
+    let deletes_all = resource.name.is_none() && request.method() == Method::DELETE;
+    if (request.method() == Method::GET && is_stream)
+        || (deletes_all && resource.kind.verbs.contains(&"deletecollection"))
+    {
         // Lists and watches convert each object as they send it.
         return resources::answer(objects, resource, accept, request).await;
     }
@@ -29,7 +32,7 @@ pub async fn answer(
     let resource = Resource { kind: newer, ..resource };
     let (name, method) = (resource.name.as_deref(), request.method().clone());
     let (code, written) = match (name, method) {
-        (None, Method::POST) => (201, create(objects, &resource, request).await?),
+        (None, Method::POST) => (201, create(objects, asked, &resource, request).await?),
         (Some(name), Method::PUT | Method::PATCH) => {
             (200, change(objects, asked, &resource, name, request).await?)
         }
@@ -48,13 +51,14 @@ pub async fn answer(
 
 async fn create(
     objects: &Objects,
+    asked: &'static Kind,
     resource: &Resource,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
     let options = options(resource, &Query::parse(request.uri().query()))?;
     let media = http::content_type(&request);
     let mut body = Document::from_body(&media, &http::body(request).await?)?;
-    body.value = older::renewed(body.value, None);
+    body.value = older::renewed(asked, body.value, None)?;
     let namespace = resource.namespace.as_deref().unwrap_or_default();
     objects.create(resource.kind, namespace, body, options).await
 }
@@ -80,7 +84,7 @@ async fn change(
             value = older::aged(current.0.clone());
             patch::apply(asked, name, format, &body.value, &mut value)?;
         }
-        let value = older::renewed(value, Some(&current.0));
+        let value = older::renewed(asked, value, Some(&current.0))?;
         let document = Document { value, repeated: body.repeated.clone() };
         let (object, found) = decoded(resource.kind, document, options.field_validation)?;
         warnings = found;

@@ -256,9 +256,7 @@ fn scale_of(object: &Object) -> Value {
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         metadata[field] = object.0["metadata"][field].clone();
     }
-    let selector = LabelSelector::from_object(&object.0["spec"]["selector"])
-        .map(|found| found.to_string())
-        .unwrap_or_default();
+    let selector = LabelSelector::of_workload(object).map(|found| found.to_string()).unwrap_or_default();
     json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
         "spec": {"replicas": object.int("/spec/replicas")},
@@ -349,7 +347,8 @@ async fn delete_collection(
             Err(error) => return Err(error),
         }
     }
-    let (kind, items) = (resource.kind, selected.into_iter().map(list::item).collect::<Vec<_>>());
+    let (kind, items) = (resource.kind, selected.into_iter());
+    let items: Vec<_> = items.map(|object| list::item(api::older::in_version_of(kind, object))).collect();
     Ok(http::json(
         200,
         &json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": reading.metadata()?, "items": items}),

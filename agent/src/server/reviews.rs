@@ -153,7 +153,7 @@ mod tests {
             |verb: &str, resource: &str| json!({"resourceAttributes": {"verb": verb, "resource": resource}});
         assert_eq!(may(on("create", "pods")), Ok(true));
         assert_eq!(may(on("impersonate", "users")), Ok(true));
-        assert_eq!(may(on("create", "podtemplates")), Ok(false));
+        assert_eq!(may(on("create", "componentstatuses")), Ok(false));
         assert_eq!(may(json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}})), Ok(true));
         assert_eq!(may(Value::Null), Err(422));
     }

@@ -1,5 +1,6 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod legacy;
 mod metrics;
 mod reviews;
 mod skein;
@@ -7,6 +8,7 @@ mod skein;
 use super::Kind;
 use crate::names::NameForm;
 use crate::{tables, validate};
+pub use legacy::OLDER;
 pub use metrics::METRICS;
 pub use reviews::{REVIEWS, TOKEN_REQUEST};
 
@@ -32,19 +34,8 @@ pub(super) const BASE: Kind = Kind {
     validate_update: validate::nothing_changed,
 };
 
-/// Older API versions, for clients that still use them. Objects are stored in the newer version.
-pub static OLDER: [Kind; 1] = [Kind {
-    group: "autoscaling",
-    kind: "HorizontalPodAutoscaler",
-    plural: "horizontalpodautoscalers",
-    singular: "horizontalpodautoscaler",
-    verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-    type_name: "autoscaling.v1.HorizontalPodAutoscaler",
-    ..BASE
-}];
-
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 41] = [
+pub static KINDS: [Kind; 43] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -246,6 +237,8 @@ pub static KINDS: [Kind; 41] = [
         cells: tables::rest::role,
         ..BASE
     },
+    legacy::REPLICATION_CONTROLLER,
+    legacy::POD_TEMPLATE,
     Kind {
         group: "apps",
         kind: "Deployment",

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{created, join, or_none, selector, span};
 use crate::duration::age;
 use crate::object::Object;
+use crate::selector::LabelSelector;
 
 pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
     let own = object.list("/status/containerStatuses").iter();
@@ -168,8 +169,13 @@ pub fn replica_set(object: &Object, now: Timestamp) -> Vec<Value> {
         created(object, now),
         names,
         images,
-        selector(object.0.pointer("/spec/selector/matchLabels")),
+        super::or_none(LabelSelector::of_workload(object).map(|found| found.to_string()).unwrap_or_default()),
     ]
+}
+
+pub fn pod_template(object: &Object, _now: Timestamp) -> Vec<Value> {
+    let (names, images) = containers_at(object, "/template/spec/containers");
+    vec![json!(object.name()), names, images, selector(object.0.pointer("/template/metadata/labels"))]
 }
 
 pub fn stateful_set(object: &Object, now: Timestamp) -> Vec<Value> {

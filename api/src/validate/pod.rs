@@ -157,7 +157,7 @@ pub(super) fn one_of(path: &str, spec: &Value, field: &str, allowed: &[&str], ca
     if let Some(value) = spec[field].as_str()
         && !allowed.contains(&value)
     {
-        causes.push(Cause::not_supported(&format!("{path}.{field}"), value, allowed));
+        causes.push(Cause::not_supported(format!("{path}.{field}").trim_start_matches('.'), value, allowed));
     }
 }
 

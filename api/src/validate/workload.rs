@@ -1,4 +1,4 @@
-//! Validates Deployments and ReplicaSets and, with the rules for pods, their template.
+//! Validates Deployments, ReplicaSets, ReplicationControllers and, with the rules for pods, pod templates.
 
 use serde_json::{Value, json};
 
@@ -41,6 +41,20 @@ pub fn check_replica_set(object: &Object) -> Vec<Cause> {
     check_replicas(&object.0["spec"])
 }
 
+/// Its selector is a plain map, and may change.
+pub fn check_replication_controller(object: &Object) -> Vec<Cause> {
+    let mut spec = object.0["spec"].clone();
+    if spec["template"].is_null() {
+        return vec![Cause::required("spec.template", "")];
+    }
+    spec["selector"] = json!({"matchLabels": spec["selector"].take()});
+    check_replicas(&spec)
+}
+
+pub fn check_pod_template(object: &Object) -> Vec<Cause> {
+    template_at("template", &object.0["template"])
+}
+
 /// The checks shared by all workloads that keep pods running.
 pub(super) fn check_replicas(spec: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
@@ -68,9 +82,13 @@ pub(super) fn immutable(old: &Object, new: &Object, fields: &[&str]) -> Vec<Caus
 }
 
 pub(super) fn template(spec: &Value) -> Vec<Cause> {
-    let mut causes = super::labels("spec.template.labels", spec.pointer("/template/metadata/labels"));
-    causes.extend(super::fencing("spec.template.metadata", &spec["template"]["metadata"]));
-    causes.extend(pod::check_spec("spec.template.spec", &spec["template"]["spec"]));
+    template_at("spec.template", &spec["template"])
+}
+
+fn template_at(path: &str, template: &Value) -> Vec<Cause> {
+    let mut causes = super::labels(&format!("{path}.labels"), template["metadata"].get("labels"));
+    causes.extend(super::fencing(&format!("{path}.metadata"), &template["metadata"]));
+    causes.extend(pod::check_spec(&format!("{path}.spec"), &template["spec"]));
     causes
 }
 

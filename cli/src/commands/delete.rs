@@ -136,8 +136,11 @@ impl Delete {
     }
 
     async fn everything(&self, client: &Client, kind: &'static Kind) -> Result<Vec<Target>, CommandError> {
-        let list =
-            client.get(&resources::selected(kind, &self.scope.namespace, self.selector.as_deref())).await?;
+        let list = resources::list_if_served(
+            client,
+            &resources::selected(kind, &self.scope.namespace, self.selector.as_deref()),
+        )
+        .await?;
         let items = list["items"].as_array().into_iter().flatten();
         let target = |item: &serde_json::Value| {
             let name = item["metadata"]["name"].as_str().unwrap_or("").to_string();
@@ -147,7 +150,7 @@ impl Delete {
     }
 
     async fn delete(&self, client: &Client, target: &Target) -> Result<(), ClientError> {
-        let mut options = json!({});
+        let mut options = json!({"propagationPolicy": "Background"});
         if let Some(seconds) = self.grace_period.or(self.force.then_some(0)) {
             options["gracePeriodSeconds"] = json!(seconds);
         }

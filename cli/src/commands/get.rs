@@ -103,6 +103,8 @@ impl Get {
                 }
                 match client.table(&path).await {
                     Ok(more) => append(&mut table, more),
+                    // An agent of an earlier release lacks some of the kinds of `all`.
+                    Err(ClientError::Api { code: 404, .. }) if wanted.len() > 1 && one.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
                     Err(failure) => return Err(failure.into()),
                 }
@@ -177,6 +179,8 @@ impl Get {
                         items.extend(list.into_iter().map(|item| whole(item, one.0)));
                     }
                     Ok(value) => items.push(value),
+                    // An agent of an earlier release lacks some of the kinds of `all`.
+                    Err(ClientError::Api { code: 404, .. }) if wanted.len() > 1 && one.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
                     Err(failure) => return Err(failure.into()),
                 }

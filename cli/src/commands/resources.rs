@@ -54,6 +54,17 @@ pub fn path(kind: &Kind, namespace: &str, name: &str) -> String {
     format!("{}/{}", kind.path(Some(namespace)), crate::client::escape(name))
 }
 
+/// The list at a path. It is empty if the agent is of a release that does not serve the kind.
+pub async fn list_if_served(
+    client: &Client,
+    path: &str,
+) -> Result<serde_json::Value, crate::client::ClientError> {
+    match client.get(path).await {
+        Err(crate::client::ClientError::Api { code: 404, .. }) => Ok(serde_json::json!({"items": []})),
+        listed => listed,
+    }
+}
+
 /// All objects of a kind, in all namespaces.
 pub async fn all(client: &Client, word: &str) -> Result<Vec<Object>, CommandError> {
     let list = Object(client.get(&kind(word)?.path(None)).await?);

@@ -44,7 +44,7 @@ impl Scale {
                 name.ok_or_else(|| CommandError::Usage("specify the workload to scale: KIND/NAME".into()))?;
             if !scalable(kind) {
                 let why = format!(
-                    "{} cannot be scaled: only deployments, replicasets and statefulsets can",
+                    "{} cannot be scaled: only deployments, replicasets, replicationcontrollers and statefulsets can",
                     kind.plural
                 );
                 return Err(CommandError::Usage(why));

@@ -184,7 +184,10 @@ impl Users {
         let mut users = BTreeMap::new();
         for kind in KINDS.iter().filter(|kind| images::HAVE_PODS.contains(&kind.kind)) {
             for object in
-                client.get(&kind.path(Some(namespace))).await?["items"].as_array().into_iter().flatten()
+                super::resources::list_if_served(client, &kind.path(Some(namespace))).await?["items"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
             {
                 let pods =
                     [object, &object["spec"]["template"], &object["spec"]["jobTemplate"]["spec"]["template"]];

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 
 use api::kinds::Kind;
 use api::typed::{
-    Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodReplacementPolicy, ReplicaSet, StatefulSet,
-    Taint, Workload,
+    Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodReplacementPolicy, StatefulSet, Taint,
+    Workload,
 };
 use api::{Object, containers, keys};
 use raft_store::View;
@@ -23,6 +23,9 @@ use crate::key::ObjectKey;
 use crate::pod::Tolerance;
 use crate::scheduler::filter::{NodeInfo, tolerates};
 use crate::volumes::directory::claim_name;
+
+/// The controllers whose pods can be exclusive.
+const EXCLUSIVE: [&Kind; 2] = [StatefulSet::KIND, Job::KIND];
 
 /// A source of objects.
 pub trait Objects {
@@ -56,7 +59,7 @@ impl Objects for View {
 /// The kind and name of a pod's controller, if it is a built-in one that replaces pods.
 fn controller(pod: &Object) -> Option<(&'static Kind, &str)> {
     let owner = pod.meta().owner_references().find(|owner| owner.is_controller())?;
-    let kind = [ReplicaSet::KIND, StatefulSet::KIND, Job::KIND].into_iter().find(|kind| owner.is(kind))?;
+    let kind = owner.replicating_kind().or_else(|| EXCLUSIVE.into_iter().find(|kind| owner.is(kind)))?;
     Some((kind, owner.name()))
 }
 
@@ -67,12 +70,12 @@ fn owner<'a>(objects: &'a impl Objects, pod: &Object) -> Option<Cow<'a, Object>>
 
 /// Whether the pod's kind of controller can make it exclusive.
 pub fn may_be_exclusive(pod: &Object) -> bool {
-    controller(pod).is_some_and(|(kind, _)| kind != ReplicaSet::KIND)
+    controller(pod).is_some_and(|(kind, _)| EXCLUSIVE.contains(&kind))
 }
 
 /// Whether the pod must never run at the same time as its replacement.
 pub fn is_exclusive(objects: &impl Objects, pod: &Object) -> bool {
-    let Some((kind, _)) = controller(pod).filter(|(kind, _)| *kind != ReplicaSet::KIND) else { return false };
+    let Some((kind, _)) = controller(pod).filter(|(kind, _)| EXCLUSIVE.contains(kind)) else { return false };
     let owner = owner(objects, pod);
     let opts_out = |object: &Object| object.annotation(api::FENCING) == Some("false");
     if opts_out(pod) || owner.as_deref().is_some_and(opts_out) {

@@ -152,7 +152,7 @@ pub fn kubectl_auth_says_who_asks_and_what_is_allowed(world: &World) {
         let (code, said) = auth(&[&["can-i"], words].concat());
         assert!(code == 0 && said.contains("yes"), "{words:?}: {said}");
     }
-    let (code, said) = auth(&["can-i", "create", "podtemplates"]);
+    let (code, said) = auth(&["can-i", "create", "componentstatuses"]);
     assert!(code == 1 && said.contains("no"), "{said}");
     let (code, said) = auth(&["can-i", "--list"]);
     assert!(code == 0 && said.contains("*.*"), "{said}");

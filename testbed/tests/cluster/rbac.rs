@@ -16,7 +16,7 @@ const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 /// What the role `admin` may read and write in its namespace, and what it may only read.
 const WRITABLE: &str = "configmaps cronjobs daemonsets deployments deployments/scale events horizontalpodautoscalers ingresses \
     jobs leases networkpolicies persistentvolumeclaims poddisruptionbudgets pods pods/attach pods/exec pods/portforward \
-    pods/proxy replicasets replicasets/scale rolebindings roles secrets serviceaccounts services services/proxy statefulsets \
+    pods/proxy replicasets replicasets/scale replicationcontrollers replicationcontrollers/scale rolebindings roles secrets serviceaccounts services services/proxy statefulsets \
     statefulsets/scale";
 const READABLE: &str =
     "controllerrevisions endpoints endpointslices issuers limitranges pods/log resourcequotas";

@@ -39,7 +39,7 @@ impl Prune {
         let images = list["items"].as_array().map_or(&[][..], Vec::as_slice);
         let mut used = BTreeSet::new();
         for kind in KINDS.iter().filter(|kind| HAVE_PODS.contains(&kind.kind)) {
-            let objects = Object(client.get(&kind.path(None)).await?);
+            let objects = Object(resources::list_if_served(client, &kind.path(None)).await?);
             named_in(&objects.0, &mut used);
             let pin =
                 |pod: &Value| containers::image(&Object(pod.clone())).map(|digest| format!("@{digest}"));
@@ -61,8 +61,16 @@ impl Prune {
 }
 
 /// Kinds whose objects reference images.
-pub const HAVE_PODS: [&str; 7] =
-    ["Pod", "Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
+pub const HAVE_PODS: [&str; 8] = [
+    "Pod",
+    "Deployment",
+    "ReplicaSet",
+    "ReplicationController",
+    "StatefulSet",
+    "DaemonSet",
+    "Job",
+    "CronJob",
+];
 
 /// Collects the `image` of every container anywhere in a document.
 fn named_in(value: &Value, found: &mut BTreeSet<String>) {

@@ -2,7 +2,7 @@
 //!
 //! `control::fencing` grants the leases, and [`plan`] decides what runs next.
 
-use api::typed::{DaemonSet, Pod, PodPhase, ReplicaSet};
+use api::typed::{DaemonSet, Pod, PodPhase};
 use api::{Object, containers, duration, keys};
 use control::fencing;
 use images::files;
@@ -73,7 +73,7 @@ impl PodTask {
     /// DaemonSets wait instead, because their replacements would fail in an endless loop.
     pub(super) fn port_conflict(&self, pod: &Object, owner: &str) -> Option<String> {
         let mut controllers = pod.meta().owner_references().filter(|owner| owner.is_controller());
-        let waits = controllers.any(|owner| owner.is(ReplicaSet::KIND) || owner.is(DaemonSet::KIND));
+        let waits = controllers.any(|owner| owner.replicating_kind().is_some() || owner.is(DaemonSet::KIND));
         if waits
             || containers::is(pod, containers::CONTAINER)
             || Pod::of(pod).status().phase() != PodPhase::Pending

@@ -4,8 +4,11 @@
 //! Supported directives: `$patch: replace | delete | merge` in a map, `$setElementOrder/FIELD`,
 //! `$deleteFromPrimitiveList/FIELD` and `$retainKeys`.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 
+use super::three_way::APPLIED;
 use crate::schema::{Field, Schema, Shape, Type};
 
 const PATCH: &str = "$patch";
@@ -26,10 +29,30 @@ pub enum StrategicError {
 
 /// Applies `patch` to `document`, which is of the named type.
 pub fn merge(type_name: &str, document: &mut Value, patch: &Value) -> Result<(), StrategicError> {
-    merge_value(Schema::get().lookup(type_name), document, patch)
+    let is_apply = patch["metadata"]["annotations"][APPLIED].is_string();
+    merge_value(
+        Schema::get().lookup(type_name),
+        document,
+        patch,
+        if is_apply { Order::Stored } else { Order::Patch },
+    )
 }
 
-fn merge_value(kind: Option<&Type>, target: &mut Value, patch: &Value) -> Result<(), StrategicError> {
+/// The order of a merged list that has no `$setElementOrder`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// The patch's items are in its order, and new ones come as early as possible.
+    Patch,
+    /// New items come last. `skein apply` repeats unchanged lists, which earlier releases stored in this order.
+    Stored,
+}
+
+fn merge_value(
+    kind: Option<&Type>,
+    target: &mut Value,
+    patch: &Value,
+    order: Order,
+) -> Result<(), StrategicError> {
     let Value::Object(patch) = patch else {
         *target = patch.clone();
         return Ok(());
@@ -50,7 +73,7 @@ fn merge_value(kind: Option<&Type>, target: &mut Value, patch: &Value) -> Result
         *target = Value::Object(Map::new());
     }
     if let Value::Object(target) = target {
-        merge_map(kind, target, patch)?;
+        merge_map(kind, target, patch, order)?;
     }
     Ok(())
 }
@@ -63,28 +86,57 @@ fn merge_map(
     kind: Option<&Type>,
     target: &mut Map<String, Value>,
     patch: &Map<String, Value>,
+    order: Order,
 ) -> Result<(), StrategicError> {
     if let Some(retain) = patch.get(RETAIN_KEYS).and_then(Value::as_array) {
         target.retain(|key, _| retain.iter().any(|kept| kept == key));
     }
+    let field = |name: &str| kind.and_then(|kind| kind.fields.get(name));
+    let mut lists = Vec::new();
+    for (key, value) in patch {
+        let (name, wanted) = match key.strip_prefix(SET_ORDER) {
+            Some(name) => (name, value.as_array().ok_or_else(|| StrategicError::NotAList(key.clone()))?),
+            None if order == Order::Stored || patch.contains_key(&format!("{SET_ORDER}{key}")) => continue,
+            None => match value.as_array().filter(|_| field(key).is_some_and(|field| field.patch.merge)) {
+                Some(items) => (key.as_str(), items),
+                None => continue,
+            },
+        };
+        // With the directive, Kubernetes ranks a new item that takes the place of a deleted one like a stored item.
+        let stored = target.get(name).and_then(Value::as_array).map_or(0, Vec::len);
+        let is_keyed = field(name).is_some_and(|field| field.merge_key.is_some());
+        let deleted = patch
+            .get(name)
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+            .filter(|item| item[PATCH] == "delete");
+        lists.push((
+            name,
+            wanted,
+            if key == name && is_keyed { stored.saturating_sub(deleted.count()) } else { stored },
+        ));
+    }
+    for (key, value) in patch.iter().filter(|(key, _)| !key.starts_with('$')) {
+        merge_field(field(key), target, key, value, order)?;
+    }
+    for (name, wanted, stored) in lists {
+        let is_replaced =
+            patch.get(name).and_then(Value::as_array).is_some_and(|items| items.iter().any(replaces_list));
+        if let Some(Value::Array(items)) = target.get_mut(name).filter(|_| !is_replaced) {
+            set_order(items, stored, wanted, field(name).and_then(|field| field.merge_key.as_deref()));
+        }
+    }
     for (key, value) in patch {
         if let Some(field) = key.strip_prefix(DELETE_FROM) {
             delete_primitives(target, field, value)?;
-        } else if !key.starts_with('$') {
-            merge_field(kind.and_then(|kind| kind.fields.get(key)), target, key, value)?;
-        }
-    }
-    for (key, order) in patch {
-        if let Some(name) = key.strip_prefix(SET_ORDER) {
-            let merge_key =
-                kind.and_then(|kind| kind.fields.get(name)).and_then(|field| field.merge_key.as_deref());
-            let wanted = order.as_array().ok_or_else(|| StrategicError::NotAList(key.clone()))?;
-            if let Some(Value::Array(items)) = target.get_mut(name) {
-                set_order(items, wanted, merge_key);
-            }
         }
     }
     Ok(())
+}
+
+fn replaces_list(item: &Value) -> bool {
+    item[PATCH] == "replace" && item.as_object().is_some_and(|map| map.len() == 1)
 }
 
 fn merge_field(
@@ -92,6 +144,7 @@ fn merge_field(
     target: &mut Map<String, Value>,
     key: &str,
     patch: &Value,
+    order: Order,
 ) -> Result<(), StrategicError> {
     if patch.is_null() {
         target.remove(key);
@@ -104,12 +157,12 @@ fn merge_field(
                 *list = Value::Array(Vec::new());
             }
             let Value::Array(list) = list else { return Ok(()) };
-            merge_list(field, list, items)
+            merge_list(field, list, items, order)
         }
         (field, Value::Object(_)) => {
             let kind = field.and_then(|field| Schema::get().of(&field.shape));
             let entry = target.entry(key.to_string()).or_insert(Value::Null);
-            merge_value(kind, entry, patch)?;
+            merge_value(kind, entry, patch, order)?;
             if entry.is_null() {
                 target.remove(key);
             }
@@ -122,7 +175,12 @@ fn merge_field(
     }
 }
 
-fn merge_list(field: &Field, target: &mut Vec<Value>, patch: &[Value]) -> Result<(), StrategicError> {
+fn merge_list(
+    field: &Field,
+    target: &mut Vec<Value>,
+    patch: &[Value],
+    order: Order,
+) -> Result<(), StrategicError> {
     let Some(key) = &field.merge_key else {
         for item in patch {
             if !target.contains(item) {
@@ -131,8 +189,7 @@ fn merge_list(field: &Field, target: &mut Vec<Value>, patch: &[Value]) -> Result
         }
         return Ok(());
     };
-    if patch.iter().any(|item| item[PATCH] == "replace" && item.as_object().is_some_and(|map| map.len() == 1))
-    {
+    if patch.iter().any(replaces_list) {
         *target = patch.iter().filter(|item| item.get(PATCH).is_none()).cloned().collect();
         return Ok(());
     }
@@ -150,10 +207,10 @@ fn merge_list(field: &Field, target: &mut Vec<Value>, patch: &[Value]) -> Result
         let at = exact.or_else(|| target.iter().position(is_meant));
         match (at, item[PATCH] == "delete") {
             (_, true) => target.retain(|found| found.get(key) != Some(wanted)),
-            (Some(at), false) => merge_value(element, &mut target[at], item)?,
+            (Some(at), false) => merge_value(element, &mut target[at], item, order)?,
             (None, false) => {
                 let mut fresh = Value::Null;
-                merge_value(element, &mut fresh, item)?;
+                merge_value(element, &mut fresh, item, order)?;
                 target.push(fresh);
             }
         }
@@ -173,22 +230,23 @@ fn delete_primitives(
     Ok(())
 }
 
-/// Puts the elements that `wanted` names into its order; others (the server's own) keep their place relative to what precedes them.
-fn set_order(items: &mut Vec<Value>, wanted: &[Value], merge_key: Option<&str>) {
-    let identity = |value: &Value| {
-        merge_key.map_or_else(|| value.clone(), |key| value.get(key).cloned().unwrap_or(Value::Null))
-    };
-    let rank: Vec<Value> = wanted.iter().map(identity).collect();
-    let mut named: Vec<Value> = Vec::new();
-    let mut others: Vec<(usize, Value)> = Vec::new();
-    for item in items.drain(..) {
-        if rank.contains(&identity(&item)) { named.push(item) } else { others.push((named.len(), item)) }
+/// Puts the items that `wanted` names into its order. Any other item stays ahead of a named one only if both are among
+/// the first `stored` items, and it was ahead before.
+fn set_order(items: &mut Vec<Value>, stored: usize, wanted: &[Value], merge_key: Option<&str>) {
+    let identity = |item: &Value| merge_key.map_or(item, |key| &item[key]).to_string();
+    let ranks: BTreeMap<String, usize> =
+        wanted.iter().enumerate().rev().map(|(rank, item)| (identity(item), rank)).collect();
+    let ranked = items.drain(..).enumerate().map(|(index, item)| (ranks.get(&identity(&item)), index, item));
+    let (mut named, others): (Vec<_>, Vec<_>) = ranked.partition(|(rank, ..)| rank.is_some());
+    named.sort_by_key(|(rank, ..)| *rank);
+    let mut others = others.into_iter().peekable();
+    for (_, index, item) in named {
+        while let Some((.., other)) = others.next_if(|(_, other, _)| *other < index && index < stored) {
+            items.push(other);
+        }
+        items.push(item);
     }
-    named.sort_by_key(|item| rank.iter().position(|name| *name == identity(item)));
-    for (offset, (after, item)) in others.into_iter().enumerate() {
-        named.insert((after + offset).min(named.len()), item);
-    }
-    *items = named;
+    items.extend(others.map(|(.., item)| item));
 }
 
 #[cfg(test)]
@@ -214,7 +272,7 @@ mod tests {
         let patch = pod_spec(
             json!({"containers": [{"name": "a", "image": "x:2", "env": [{"name": "L", "value": "2"}]}]}),
         );
-        let containers = json!([{"name": "a", "image": "x:2", "env": [{"name": "K", "value": "1"}, {"name": "L", "value": "2"}]}, {"name": "b"}]);
+        let containers = json!([{"name": "a", "image": "x:2", "env": [{"name": "L", "value": "2"}, {"name": "K", "value": "1"}]}, {"name": "b"}]);
         assert_eq!(merged(before, patch), pod_spec(json!({"containers": containers})));
     }
 

@@ -44,8 +44,21 @@ fn between(kind: Option<&Type>, last: &Value, new: &Value) -> Value {
         let field = kind.and_then(|kind| kind.fields.get(key));
         let before = last.get(key).unwrap_or(&Value::Null);
         patch.insert(key.clone(), field_patch(field, before, value));
+        if let Some(order) = field.and_then(|field| changed_order(field, before, value)) {
+            patch.insert(format!("$setElementOrder/{key}"), order);
+        }
     }
     Value::Object(patch)
+}
+
+/// The keys of a merged list, if they differ from the last applied ones.
+fn changed_order(field: &Field, last: &Value, new: &Value) -> Option<Value> {
+    let key = field.merge_key.as_deref()?;
+    let keys = |list: &Value| -> Option<Value> {
+        list.as_array()?.iter().map(|item| Some(json!({key: item.get(key)?}))).collect()
+    };
+    let (last, new) = (keys(last)?, keys(new)?);
+    (last != new).then_some(new)
 }
 
 fn field_patch(field: Option<&Field>, last: &Value, new: &Value) -> Value {
@@ -184,5 +197,18 @@ mod tests {
         strategic::merge("apps.v1.Deployment", &mut live, &create("apps.v1.Deployment", &same, &same))
             .unwrap();
         assert_eq!(live, same);
+    }
+
+    #[test]
+    fn a_list_takes_the_manifests_order_only_when_its_items_change() {
+        let with = |names: &[&str]| {
+            let mut manifest =
+                deployment(names.iter().map(|name| json!({"name": name})).collect(), json!({}));
+            manifest["metadata"]["annotations"] = json!({APPLIED: "{}"});
+            manifest
+        };
+        let (live, last, new) = (with(&["b", "a"]), with(&["a", "b"]), with(&["a", "c", "b"]));
+        assert_eq!(applied("apps.v1.Deployment", &live, &last, &last), live);
+        assert_eq!(applied("apps.v1.Deployment", &live, &last, &new), new);
     }
 }

@@ -63,7 +63,8 @@ impl Set {
                 Set::Image(_) => images(spec, &pairs),
                 Set::Env { container, .. } => variables(spec, &pairs, container.as_deref()),
             };
-            let changes = changes.map_err(refused)?;
+            let mut changes = changes.map_err(refused)?;
+            LISTS.iter().for_each(|list| keep_order(spec, &mut changes, list));
             let patch = place.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
             let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;
@@ -75,6 +76,20 @@ impl Set {
 
 fn named<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
     spec[list].as_array().into_iter().flatten().filter_map(|container| container["name"].as_str())
+}
+
+/// Makes a patch keep the order of a list and of its items' variables, and add new ones at the end.
+fn keep_order(old: &Value, patch: &mut Value, list: &str) {
+    let Some(items) = patch.get_mut(list).and_then(Value::as_array_mut) else { return };
+    let mut order: Vec<Value> = named(old, list).map(|name| json!({"name": name})).collect();
+    for item in items {
+        let mut stored = old[list].as_array().into_iter().flatten();
+        match stored.find(|stored| stored["name"] == item["name"]) {
+            Some(stored) => keep_order(stored, item, "env"),
+            None => order.push(json!({"name": item["name"]})),
+        }
+    }
+    patch[format!("$setElementOrder/{list}")] = order.into();
 }
 
 fn missing(spec: &Value, name: &str) -> String {
@@ -162,5 +177,19 @@ mod tests {
         let env = json!([{"name": "A", "value": "1", "valueFrom": null}, {"name": "B", "$patch": "delete"}]);
         assert_eq!(patch["containers"][0]["env"], env);
         assert!(variables(&spec, &[], Some("b")).is_err());
+    }
+
+    #[test]
+    fn new_variables_come_last() {
+        let mut spec = json!({"containers": [{"name": "a", "env": [{"name": "A"}]}]});
+        let mut patch = variables(&spec, &[("B".into(), Some("$(A)".into()))], None).unwrap();
+        keep_order(&spec, &mut patch, "containers");
+        spec = json!({"spec": spec});
+        let format = api::patch::PatchFormat::Strategic;
+        api::patch::apply(api::typed::Pod::KIND, "p", format, &json!({"spec": patch}), &mut spec).unwrap();
+        assert_eq!(
+            spec["spec"]["containers"][0]["env"],
+            json!([{"name": "A"}, {"name": "B", "value": "$(A)"}])
+        );
     }
 }

@@ -234,7 +234,7 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         Route::Metrics(resource) => metrics::answer(&server.monitor, objects, resource, request).await,
         Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
-            (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, &request).await,
+            (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, request).await,
             (Method::GET | Method::POST, Some("exec" | "attach")) => {
                 pod_streams::exec_or_attach(&server.access, &resource, request).await
             }

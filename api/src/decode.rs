@@ -118,6 +118,12 @@ fn check_list(item: &Shape, value: &mut Value, path: &str, found: &mut Decoded) 
         return mistyped(found, path, "a list", value);
     };
     for (index, element) in items.iter_mut().enumerate() {
+        // An item without a value is the empty value of its type, as in Kubernetes.
+        match item {
+            Shape::String if element.is_null() => *element = Value::from(""),
+            Shape::Type(_) if element.is_null() => *element = Value::Object(Map::new()),
+            _ => {}
+        }
         check(item, element, &format!("{path}[{index}]"), found);
     }
 }

@@ -1,16 +1,26 @@
 //! Fills in absent fields, with constants from the schema and a few defaults that depend on other fields.
-//! Existing values are never changed.
+//! Existing values are never changed. See also [`crate::canonical`].
 
 use serde_json::{Map, Value, json};
 
 use crate::object::Object;
-use crate::schema::{Schema, Shape, Type};
+use crate::schema::{Schema, Shape};
 
 /// Fills in the defaults of the named type.
 pub fn apply(type_name: &str, value: &mut Value) {
-    if let Some(kind) = Schema::get().lookup(type_name) {
-        fill(type_name, kind, value);
-    }
+    fill(type_name, value, Place::default());
+}
+
+/// Fills in the defaults as skein 0.1 did, which gave templates the defaults of the pods and Jobs made from them.
+/// Its controllers take a template without these for another one.
+pub fn apply_legacy(type_name: &str, value: &mut Value) {
+    fill(type_name, value, Place { is_legacy: true, in_template: false });
+}
+
+#[derive(Clone, Copy, Default)]
+struct Place {
+    is_legacy: bool,
+    in_template: bool,
 }
 
 /// By default, a Job selects its pods by its own UID.
@@ -37,31 +47,41 @@ pub fn autoscaler_metric() -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}})
 }
 
-fn fill(type_name: &str, kind: &Type, value: &mut Value) {
-    let Value::Object(map) = value else { return };
-    if type_name == "batch.v1.JobSpec" {
-        job(map);
-    }
-    for field in kind.fields.values() {
-        if let (Some(default), false) = (&field.default, map.contains_key(&field.name)) {
-            map.insert(field.name.clone(), default.clone());
+fn fill(type_name: &str, value: &mut Value, mut place: Place) {
+    let (Some(kind), Value::Object(map)) = (Schema::get().lookup(type_name), value) else { return };
+    place.in_template |= !place.is_legacy && type_name.ends_with("TemplateSpec");
+    if !(place.in_template && type_name == "batch.v1.JobSpec") {
+        let had_type = map.contains_key("type");
+        if type_name == "batch.v1.JobSpec" {
+            job(map);
+        }
+        let fields =
+            kind.fields.values().filter(|field| !(place.in_template && field.name == "enableServiceLinks"));
+        for field in fields {
+            if let (Some(default), false) = (&field.default, map.contains_key(&field.name)) {
+                map.insert(field.name.clone(), default.clone());
+            }
+        }
+        // A StatefulSet that names its strategy gets a partition only if it has the strategy's settings.
+        let is_bare = had_type && !place.is_legacy && !map.contains_key("rollingUpdate");
+        if !(is_bare && type_name == "apps.v1.StatefulSetUpdateStrategy") {
+            computed(type_name, map);
         }
     }
-    computed(type_name, map);
     for field in kind.fields.values() {
         if let Some(item) = map.get_mut(&field.name) {
-            descend(&field.shape, item);
+            descend(&field.shape, item, place);
         }
     }
 }
 
-fn descend(shape: &Shape, value: &mut Value) {
+fn descend(shape: &Shape, value: &mut Value, place: Place) {
     match (shape, value) {
-        (Shape::Type(name), value) => apply(name, value),
+        (Shape::Type(name), value) => fill(name, value, place),
         (Shape::List(item), Value::Array(items)) => {
-            items.iter_mut().for_each(|element| descend(item, element))
+            items.iter_mut().for_each(|one| descend(item, one, place))
         }
-        (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|entry| descend(item, entry)),
+        (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|one| descend(item, one, place)),
         _ => {}
     }
 }
@@ -172,7 +192,7 @@ fn job(map: &mut Map<String, Value>) {
     }
 }
 
-fn pull_policy(map: &mut Map<String, Value>) {
+pub(crate) fn pull_policy(map: &mut Map<String, Value>) {
     let image = map.get("image").and_then(Value::as_str).unwrap_or("");
     let name = image.rsplit('/').next().unwrap_or("");
     let tag = name.split_once('@').map(|_| "digest").or_else(|| name.split_once(':').map(|(_, tag)| tag));

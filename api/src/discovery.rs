@@ -42,6 +42,9 @@ fn subresource_kind(row: &Kind, subresource: &str) -> (&'static str, &'static st
         "eviction" => ("policy", "v1", "Eviction"),
         "exec" => ("", "v1", "PodExecOptions"),
         "portforward" => ("", "v1", "PodPortForwardOptions"),
+        "proxy" if row.plural == "nodes" => ("", "v1", "NodeProxyOptions"),
+        "proxy" if row.plural == "pods" => ("", "v1", "PodProxyOptions"),
+        "proxy" => ("", "v1", "ServiceProxyOptions"),
         "token" => ("authentication.k8s.io", "v1", "TokenRequest"),
         _ => (row.group, row.version, row.kind),
     }

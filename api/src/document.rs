@@ -18,19 +18,45 @@ pub struct Document {
     pub value: Value,
     /// Paths of the fields that are there more than once; the last one counts.
     pub repeated: Vec<String>,
+    /// The JSON that it was read from, if any.
+    pub source: Vec<u8>,
+}
+
+impl From<Value> for Document {
+    fn from(value: Value) -> Document {
+        Document { value, ..Document::default() }
+    }
 }
 
 impl Document {
     pub fn read<'de, D: Deserializer<'de>>(source: D) -> Result<Document, D::Error> {
         let mut repeated = Vec::new();
         let value = Reader(&mut repeated).deserialize(source)?;
-        Ok(Document { value, repeated })
+        Ok(Document { value, repeated, source: Vec::new() })
     }
 
     pub fn from_json(bytes: &[u8]) -> Result<Document, serde_json::Error> {
         let mut source = serde_json::Deserializer::from_slice(bytes);
         let document = Document::read(&mut source)?;
-        source.end().map(|()| document)
+        source.end().map(|()| Document { source: bytes.to_vec(), ..document })
+    }
+
+    /// Another value that was derived from this document, such as the result of a patch.
+    pub fn with_value(&self, value: Value) -> Document {
+        Document { value, repeated: self.repeated.clone(), source: self.source.clone() }
+    }
+
+    /// The messages about the duplicate and the `unknown` fields, in the order of the source.
+    pub fn field_problems(&self, unknown: &[String]) -> Vec<String> {
+        /// Each search reads the whole source.
+        const MAX_SORTED: usize = 32;
+        let repeated = self.repeated.iter().map(|path| ("duplicate", path));
+        let mut found: Vec<_> = repeated.chain(unknown.iter().map(|path| ("unknown", path))).collect();
+        if (2..=MAX_SORTED).contains(&found.len()) {
+            let source = String::from_utf8_lossy(&self.source);
+            found.sort_by_cached_key(|(problem, path)| offset(&source, path, *problem == "duplicate"));
+        }
+        found.iter().map(|(problem, path)| format!("{problem} field \"{path}\"")).collect()
     }
 
     /// The body of a request.
@@ -50,7 +76,7 @@ impl Document {
             }
             protobuf::MEDIA_TYPE => {
                 let value = protobuf::decode(bytes).map_err(|error| bad("protobuf", &error))?;
-                Ok(Document { value, repeated: Vec::new() })
+                Ok(value.into())
             }
             _ => {
                 let accepted = format!("application/json, application/yaml, {}", protobuf::MEDIA_TYPE);
@@ -58,6 +84,14 @@ impl Document {
             }
         }
     }
+}
+
+/// Roughly where a field is in JSON text: behind the first occurrence of each key of its path.
+fn offset(source: &str, path: &str, is_second: bool) -> usize {
+    let keys = path.split('.').map(|key| key.split('[').next().unwrap_or(key));
+    let again = keys.clone().next_back().filter(|_| is_second);
+    keys.chain(again)
+        .fold(0, |at, key| source[at..].find(&format!("\"{key}\"")).map_or(at, |found| at + found + 1))
 }
 
 impl<'de> Deserialize<'de> for Document {

@@ -59,7 +59,7 @@ pub enum ApiError {
     AlreadyExists { resource: String, name: String },
     #[error("Operation cannot be fulfilled on {resource} \"{name}\": {why}")]
     Conflict { resource: String, name: String, why: String },
-    #[error("{kind} \"{name}\" is invalid: {}", list_causes(causes))]
+    #[error("{kind}{}{group} \"{name}\" is invalid: {}", if group.is_empty() { "" } else { "." }, list_causes(causes))]
     Invalid { kind: String, group: String, name: String, causes: Vec<Cause> },
     #[error("{0}")]
     BadRequest(String),
@@ -82,6 +82,11 @@ pub enum ApiError {
     TooLarge { limit: usize },
     #[error("too old resource version: {asked} ({floor})")]
     Expired { asked: u64, floor: u64 },
+    /// `token` continues after the same object, in the current state.
+    #[error(
+        "the continue token is too old for a consistent list: start again, or continue in the current state with the token in this error"
+    )]
+    ExpiredPage { token: String },
     #[error("Too large resource version: {asked}, current: {current}")]
     FutureRevision { asked: u64, current: u64 },
     /// The message includes the disruption budget's required and current counts.
@@ -131,7 +136,7 @@ impl ApiError {
             ApiError::UnsupportedMediaType { .. } => (415, "UnsupportedMediaType"),
             ApiError::NotAcceptable => (406, "NotAcceptable"),
             ApiError::TooLarge { .. } => (413, "RequestEntityTooLarge"),
-            ApiError::Expired { .. } => (410, "Expired"),
+            ApiError::Expired { .. } | ApiError::ExpiredPage { .. } => (410, "Expired"),
             ApiError::Disruption(_) => (429, "TooManyRequests"),
             ApiError::FutureRevision { .. } => (504, "Timeout"),
             ApiError::Unavailable(_) | ApiError::Starting => (503, "ServiceUnavailable"),
@@ -147,6 +152,9 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": self.to_string(), "reason": reason, "code": code,
         });
+        if let ApiError::ExpiredPage { token } = self {
+            status["metadata"]["continue"] = json!(token);
+        }
         if let Some(details) = self.details() {
             status["details"] = details;
         }
@@ -168,7 +176,14 @@ impl ApiError {
                     .iter()
                     .map(|cause| json!({"reason": cause.reason, "message": cause.message, "field": cause.field}))
                     .collect();
-                Some(json!({"name": name, "group": group, "kind": kind, "causes": causes}))
+                let fields = [("name", name), ("group", group), ("kind", kind)];
+                let mut details: Value = fields
+                    .into_iter()
+                    .filter(|(_, value)| !value.is_empty())
+                    .map(|(key, value)| (key, value.as_str()))
+                    .collect();
+                details["causes"] = causes.into();
+                Some(details)
             }
             ApiError::Disruption(why) => {
                 Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}))
@@ -177,6 +192,7 @@ impl ApiError {
                 "causes": [{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}],
                 "retryAfterSeconds": 1,
             })),
+            ApiError::NotAcceptable | ApiError::UnsupportedMediaType { .. } => Some(json!({})),
             ApiError::Unavailable(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Starting => Some(json!({
                 "causes": [{"reason": STARTING, "message": self.to_string()}],

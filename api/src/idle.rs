@@ -5,11 +5,14 @@ use serde_json::Value;
 
 use crate::kinds::Kind;
 use crate::schema::{Field, Schema, Shape};
-use crate::typed::{MountPropagation, VolumeMount};
+use crate::typed::{CSIDriver, MountPropagation, VolumeMount};
+
+const NO_CSI: &str = "in this release, nothing mounts csi volumes";
 
 /// The warnings for a new object whose kind, or some of whose fields, have no effect.
 pub fn of_new(kind: &Kind, document: &Value) -> Vec<String> {
     match kind.idle {
+        true if kind == CSIDriver::KIND => vec![format!("CSIDriver is stored but has no effect: {NO_CSI}")],
         true => vec![format!("{} is stored but has no effect in this release", kind.kind)],
         false => warnings(kind.type_name, document),
     }
@@ -46,6 +49,9 @@ fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
                 match &field.idle {
                     Some(usual) if asks(field, usual, value) => told.push(match field.barred {
+                        true if key == "csi" => {
+                            format!("{path} is stored, but {NO_CSI}: a pod that uses it cannot start")
+                        }
                         true => format!("{path} is not supported in this release: the pod cannot start"),
                         false => format!("{path} has no effect: this release ignores it"),
                     }),

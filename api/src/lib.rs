@@ -5,6 +5,7 @@
 
 pub mod annotations;
 pub mod balancer;
+pub mod canonical;
 pub mod containers;
 pub mod cron;
 pub mod decode;

@@ -73,7 +73,11 @@ fn read_message(
         let mut numbered = kind.fields.values().filter_map(|field| Some((field, field.number?)));
         let here = numbered.clone().find(|(_, found)| (found.within, found.number) == (within, number));
         if let Some((field, found)) = here {
-            let value = read(&field.shape, part, into.remove(&field.name))?;
+            // The schema does not describe the content of unsupported volume types.
+            let value = match (&field.shape, &field.idle) {
+                (Shape::Any, Some(_)) => Value::Object(Map::new()),
+                (shape, _) => read(shape, part, into.remove(&field.name))?,
+            };
             if found.zero_counts || says_something(field, &value) {
                 into.insert(field.name.clone(), value);
             }

@@ -62,6 +62,26 @@ impl Quantity {
         split(text).is_some_and(|(number, ..)| number.len() < text.len() && number.contains(['e', 'E']))
     }
 
+    /// The shortest spelling without a fraction, in the notation of `text`: binary, decimal or with an exponent.
+    /// `None` if the text is invalid.
+    pub fn canonical(text: &str) -> Option<String> {
+        let Quantity(millis) = Quantity::parse(text).ok().filter(|_| !Quantity::is_scaled_twice(text))?;
+        let is_binary = text.ends_with('i') && millis % 1000 == 0 && millis.abs() >= 1_024_000;
+        let (mut number, base, units) = match is_binary {
+            true => (millis / 1000, 1024, ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].as_slice()),
+            false if millis == 0 => return Some("0".into()),
+            false if split(text)?.0.contains(['e', 'E']) => {
+                (millis, 1000, ["e-3", "", "e3", "e6", "e9", "e12", "e15", "e18"].as_slice())
+            }
+            false => (millis, 1000, ["m", "", "k", "M", "G", "T", "P", "E"].as_slice()),
+        };
+        let mut unit = 0;
+        while number % base == 0 && unit + 1 < units.len() {
+            (number, unit) = (number / base, unit + 1);
+        }
+        Some(format!("{number}{}", units[unit]))
+    }
+
     /// Whole units, rounded up: bytes for memory, pods for pods. At most [`MOST`].
     pub fn units(self) -> i64 {
         bounded(round_up(self.0, 1000))

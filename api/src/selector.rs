@@ -10,10 +10,26 @@ use crate::typed::{Event, ReplicationController, Workload};
 /// One requirement of a label selector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Requirement {
-    In { key: String, values: Vec<String> },
-    NotIn { key: String, values: Vec<String> },
-    Exists { key: String },
-    Absent { key: String },
+    In {
+        key: String,
+        values: Vec<String>,
+    },
+    NotIn {
+        key: String,
+        values: Vec<String>,
+    },
+    Exists {
+        key: String,
+    },
+    Absent {
+        key: String,
+    },
+    /// The label is an integer that compares with `bound` in this way.
+    Compare {
+        key: String,
+        order: std::cmp::Ordering,
+        bound: i64,
+    },
 }
 
 /// All requirements must hold.
@@ -26,7 +42,7 @@ pub struct LabelSelector(pub Vec<Requirement>);
 pub struct SelectorError(pub String);
 
 impl LabelSelector {
-    /// Parses `a=b,c!=d,e in (x,y),f notin (z),g,!h`.
+    /// Parses `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>1`.
     pub fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
         split_outside_brackets(text)
             .into_iter()
@@ -86,6 +102,9 @@ impl LabelSelector {
             }
             Requirement::Exists { key } => value(key).is_some(),
             Requirement::Absent { key } => value(key).is_none(),
+            Requirement::Compare { key, order, bound } => value(key)
+                .and_then(|found| found.parse::<i64>().ok())
+                .is_some_and(|found| found.cmp(bound) == *order),
         })
     }
 
@@ -106,6 +125,9 @@ impl std::fmt::Display for LabelSelector {
                 Requirement::NotIn { key, values } => format!("{key} notin ({})", values.join(",")),
                 Requirement::Exists { key } => key.clone(),
                 Requirement::Absent { key } => format!("!{key}"),
+                Requirement::Compare { key, order, bound } => {
+                    format!("{key}{}{bound}", if order.is_lt() { '<' } else { '>' })
+                }
             })
             .collect();
         f.write_str(&parts.join(","))
@@ -156,6 +178,12 @@ fn parse_requirement(part: &str) -> Result<Requirement, SelectorError> {
     if let Some((key, value)) = part.split_once('=') {
         let value = value.strip_prefix('=').unwrap_or(value).trim();
         return Ok(Requirement::In { key: label_key(key)?, values: vec![value.to_string()] });
+    }
+    if let Some((key, bound)) = part.split_once(['<', '>']) {
+        let order = if part.contains('<') { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater };
+        let bound =
+            bound.trim().parse().map_err(|_| SelectorError(format!("\"{bound}\" is not an integer")))?;
+        return Ok(Requirement::Compare { key: label_key(key)?, order, bound });
     }
     match part.strip_prefix('!') {
         Some(key) => Ok(Requirement::Absent { key: label_key(key)? }),

@@ -22,6 +22,10 @@ const fn number(name: &'static str) -> Column {
     Column { name, format: "", kind: "integer", wide: false }
 }
 
+const fn flag(name: &'static str) -> Column {
+    Column { name, format: "", kind: "boolean", wide: false }
+}
+
 const fn wide(name: &'static str) -> Column {
     Column { name, format: "", kind: "string", wide: true }
 }
@@ -142,6 +146,16 @@ pub const STORAGE_CLASS: &[Column] = &[
     column("AllowVolumeExpansion"),
     AGE,
 ];
+pub const CSI_DRIVER: &[Column] = &[
+    NAME,
+    flag("AttachRequired"),
+    flag("PodInfoOnMount"),
+    flag("StorageCapacity"),
+    column("TokenRequests"),
+    flag("RequiresRepublish"),
+    column("Modes"),
+    AGE,
+];
 pub const STATEFUL_SET: &[Column] = &[NAME, column("Ready"), AGE, wide("Containers"), wide("Images")];
 pub const DAEMON_SET: &[Column] = &[
     NAME,
@@ -161,7 +175,7 @@ pub const CRON_JOB: &[Column] = &[
     NAME,
     column("Schedule"),
     column("Timezone"),
-    Column { name: "Suspend", format: "", kind: "boolean", wide: false },
+    flag("Suspend"),
     number("Active"),
     column("Last Schedule"),
     AGE,
@@ -190,13 +204,8 @@ pub const NETWORK_POLICY: &[Column] = &[NAME, column("Pod-Selector"), AGE];
 pub const ROLE: &[Column] = &[NAME, Column { name: "Created At", format: "", kind: "date", wide: false }];
 pub const ROLE_BINDING: &[Column] =
     &[NAME, column("Role"), AGE, wide("Users"), wide("Groups"), wide("ServiceAccounts")];
-pub const PRIORITY_CLASS: &[Column] = &[
-    NAME,
-    number("Value"),
-    Column { name: "Global-Default", format: "", kind: "boolean", wide: false },
-    AGE,
-    column("PreemptionPolicy"),
-];
+pub const PRIORITY_CLASS: &[Column] =
+    &[NAME, number("Value"), flag("Global-Default"), AGE, column("PreemptionPolicy")];
 pub const LEASE: &[Column] = &[NAME, column("Holder"), AGE];
 pub const IMAGE: &[Column] =
     &[NAME, column("Reference"), column("Digest"), column("Size"), number("Holders"), AGE, wide("Hosts")];

@@ -8,6 +8,7 @@ pub mod data;
 pub mod disruption_budget;
 pub mod endpoints;
 pub(crate) mod event;
+mod fields;
 pub mod ingress;
 pub mod job;
 pub mod network;
@@ -21,13 +22,14 @@ pub mod sets;
 pub mod volume;
 pub mod workload;
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::errors::{ApiError, Cause};
 use crate::kinds::Kind;
 use crate::names;
 use crate::object::Object;
-use crate::quantity::Quantity;
 use crate::reference::Reference;
 
 /// For kinds without specific validation rules.
@@ -47,22 +49,25 @@ pub fn image(object: &Object) -> Vec<Cause> {
     wrong.map(|why| Cause::invalid("spec.reference", &json!(name), &why.to_string())).into_iter().collect()
 }
 
-/// Validates a new object: metadata, required fields and kind-specific rules.
+/// Validates a new object.
 pub fn create(kind: &Kind, object: &Object) -> Result<(), ApiError> {
     let mut causes = metadata(kind, object);
-    causes.extend(by_schema(kind.type_name, &object.0));
-    if causes.is_empty() {
-        causes.extend((kind.validate)(object));
-    }
+    add_for_other_fields(&mut causes, content(kind, object));
     refuse(kind, object, causes)
 }
 
 /// Validates an update.
 pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
-    let mut causes = metadata(kind, new);
-    // A value that was accepted before a rule existed stays valid until it is changed.
-    let before = by_schema(kind.type_name, &old.0);
-    causes.extend(by_schema(kind.type_name, &new.0).into_iter().filter(|cause| !before.contains(cause)));
+    let (mut causes, mut found) = (metadata(kind, new), content(kind, new));
+    // A value that was accepted before a rule existed stays valid, even if it moves within its list.
+    if !found.is_empty() {
+        let mut before: Vec<_> = content(kind, old).iter().map(without_indexes).collect();
+        found.retain(|cause| {
+            let known = before.iter().position(|known| *known == without_indexes(cause));
+            known.map(|at| before.swap_remove(at)).is_none()
+        });
+    }
+    add_for_other_fields(&mut causes, found);
     for field in ["name", "namespace", "uid", "creationTimestamp"] {
         if old.0["metadata"][field] != new.0["metadata"][field] {
             causes.push(Cause::invalid(
@@ -72,12 +77,36 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
             ));
         }
     }
+    // skein's own finalizers protect data that a node creates while the deletion is on its way.
+    let is_added = |name: &&str| !old.finalizers().contains(name) && !name.starts_with("skein.dev/");
+    if old.is_deleting() && new.finalizers().iter().any(is_added) {
+        causes.push(Cause::forbidden(
+            "metadata.finalizers",
+            "no finalizer can be added to an object that is being deleted",
+        ));
+    }
     if causes.is_empty() {
-        let before = (kind.validate)(old);
-        causes.extend((kind.validate)(new).into_iter().filter(|cause| !before.contains(cause)));
         causes.extend((kind.validate_update)(old, new));
     }
     refuse(kind, new, causes)
+}
+
+/// Checks the required fields, the rules of the kind, and the rules of single fields.
+fn content(kind: &Kind, object: &Object) -> Vec<Cause> {
+    let fields::Found { mut missing, invalid } = fields::check(kind.type_name, &object.0);
+    add_for_other_fields(&mut missing, (kind.validate)(object));
+    add_for_other_fields(&mut missing, invalid);
+    missing
+}
+
+/// Adds the causes for fields that have none yet.
+fn add_for_other_fields(causes: &mut Vec<Cause>, more: Vec<Cause>) {
+    let known: BTreeSet<String> = causes.iter().map(|cause| cause.field.clone()).collect();
+    causes.extend(more.into_iter().filter(|cause| !known.contains(&cause.field)));
+}
+
+fn without_indexes(cause: &Cause) -> (String, String) {
+    (cause.field.replace(|letter: char| letter.is_ascii_digit(), ""), cause.message.clone())
 }
 
 /// The items of a list in a field, with their paths.
@@ -126,7 +155,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
         .flatten()
         .map(|(key, _)| key)
     {
-        if !names::is_label_key(key) {
+        if !names::is_label_key(&key.to_ascii_lowercase()) {
             causes.push(Cause::invalid(
                 "metadata.annotations",
                 &json!(key),
@@ -175,51 +204,6 @@ pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {
         }
     }
     causes
-}
-
-/// Schema checks for all kinds: required fields that are missing from an existing parent, and quantities that
-/// Kubernetes clients cannot parse.
-fn by_schema(type_name: &str, value: &Value) -> Vec<Cause> {
-    let mut causes = Vec::new();
-    by_schema_at(type_name, value, "", &mut causes);
-    causes
-}
-
-fn by_schema_at(type_name: &str, value: &Value, path: &str, causes: &mut Vec<Cause>) {
-    use crate::schema::{Schema, Shape};
-    let (Some(kind), Some(map)) = (Schema::get().lookup(type_name), value.as_object()) else { return };
-    for field in kind.fields.values() {
-        let at = if path.is_empty() { field.name.clone() } else { format!("{path}.{}", field.name) };
-        let Some(item) = map.get(&field.name) else {
-            // Controllers write the status incrementally.
-            if field.required && !path.starts_with("status") {
-                causes.push(Cause::required(&at, ""));
-            }
-            continue;
-        };
-        match (&field.shape, item) {
-            (Shape::Type(name), item) => by_schema_at(name, item, &at, causes),
-            (Shape::List(shape), Value::Array(items)) => {
-                if let Shape::Type(name) = shape.as_ref() {
-                    for (index, element) in items.iter().enumerate() {
-                        by_schema_at(name, element, &format!("{at}[{index}]"), causes);
-                    }
-                }
-            }
-            (Shape::Quantity, amount) => quantity(&at, amount, causes),
-            (Shape::Map(shape), Value::Object(map)) if **shape == Shape::Quantity => {
-                map.iter().for_each(|(name, amount)| quantity(&format!("{at}[{name}]"), amount, causes));
-            }
-            _ => {}
-        }
-    }
-}
-
-fn quantity(at: &str, amount: &Value, causes: &mut Vec<Cause>) {
-    if amount.as_str().is_some_and(Quantity::is_scaled_twice) {
-        let why = "a quantity may have an exponent (1e3) or a suffix (1k), but not both";
-        causes.push(Cause::invalid(at, amount, why));
-    }
 }
 
 #[cfg(test)]

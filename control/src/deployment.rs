@@ -147,7 +147,9 @@ impl<'a> Rollout<'a> {
     /// Finds or creates the set with the current template.
     fn choose_current(&mut self) {
         let desired = template_without_hash(&self.object);
-        self.current = self.sets.iter().position(|set| template_without_hash(&set.object) == desired);
+        let exact = self.sets.iter().position(|set| template_without_hash(&set.object) == desired);
+        self.current =
+            exact.or_else(|| self.sets.iter().position(|set| has_template_of(&set.object, &self.object)));
         if self.current.is_none()
             && !self.spec().paused()
             && self.cx.is_namespace_active(self.object.namespace())
@@ -285,7 +287,7 @@ fn record_scaling(cached: &Cached, set: &Set, old: i64, step: &mut Step) {
 
 /// Whether a ReplicaSet has a Deployment's current template.
 pub fn has_template_of(set: &Object, deployment: &Object) -> bool {
-    template_without_hash(set) == template_without_hash(deployment)
+    api::canonical::is_same_template(&template_without_hash(set), &template_without_hash(deployment))
 }
 
 /// The template without the hash label that a ReplicaSet adds.

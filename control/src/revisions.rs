@@ -53,10 +53,14 @@ impl<'a> History<'a> {
 
     fn choose_current(&mut self, cx: &Context<'_>, status: &mut Object) {
         let desired = data(Workload::of(&self.owner.object).spec().template());
-        let found = self
-            .revisions
-            .iter()
-            .rposition(|revision| *ControllerRevision::of(&revision.object).data().json() == desired);
+        let stored =
+            self.revisions.iter().map(|revision| ControllerRevision::of(&revision.object).data().json());
+        let is_same = |data: &Value| {
+            let [one, other] = [data, &desired].map(|data| Workload::new(data).spec().template().json());
+            api::canonical::is_same_template(one, other)
+        };
+        let found =
+            stored.clone().rposition(|data| *data == desired).or_else(|| stored.clone().rposition(is_same));
         self.current = found.unwrap_or_else(|| {
             let new = self.create(cx, desired, status);
             self.revisions.push(new);

@@ -28,7 +28,12 @@ pub fn complete(cx: &Context<'_>, kind: &'static Kind, namespace: &str, mut obje
     edit.metadata().uid().set(&cx.random.uid());
     edit.metadata().creation_timestamp().set(&cx.time());
     edit.metadata().generation().set_if_present(kind.counts_generation.then_some(1));
-    defaults::apply(kind.type_name, &mut object.0);
+    // A copy of a template, as in a ReplicaSet, keeps the spelling of its original.
+    match kind.id() {
+        _ if cx.version < version::EXTENSIONS => defaults::apply_legacy(kind.type_name, &mut object.0),
+        Pod::ID | api::typed::Job::ID => api::canonical::apply(kind.type_name, &mut object.0),
+        _ => defaults::apply(kind.type_name, &mut object.0),
+    }
     NewObject { key: ObjectKey::new(kind, namespace, object.name()), kind, object }
 }
 

@@ -152,13 +152,14 @@ impl Reading {
         }
         if let Some(limit) = self.options.limit_bytes {
             let left = limit.saturating_sub(self.sent_bytes);
-            line.text.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             if left == 0 {
                 return false;
             }
+            line.partial |= line.text.len() as u64 >= left;
+            line.text.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         }
         // The newline counts too.
-        self.sent_bytes += line.text.len() as u64 + 1;
+        self.sent_bytes += line.text.len() as u64 + u64::from(!line.partial);
         self.sender.send(line).await.is_ok()
     }
 

@@ -119,10 +119,11 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
                 name: autoscaler.name(),
             };
             let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
+            let mut updated = decision.updated.without_resource_version();
+            // They may have changed since the autoscaler was read.
+            updated.edit_meta().annotations().remove();
             // The next pass repeats a failed write.
-            let _ = objects
-                .change(target, options, |_| Ok(decision.updated.clone().without_resource_version()))
-                .await;
+            let _ = objects.change(target, options, |_| Ok(updated.clone())).await;
         }
     }
 }

@@ -49,6 +49,7 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
                 kept.0.as_object_mut().map(|map| map.remove("status"));
             }
         }
+        super::rules::take_annotations(kind, old, new, &mut kept);
         *new = kept;
         return;
     }
@@ -56,7 +57,10 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
         let added = new.0["spec"]["ephemeralContainers"].take();
         *new = old.clone();
         new.0["spec"]["ephemeralContainers"] = added;
-        model.default(new);
+        model.default_update(old, new);
+        if old.0["spec"] != new.0["spec"] {
+            new.set(&["metadata", "generation"], json!(old.generation() + 1));
+        }
         return;
     }
     if kind.has_status() {
@@ -85,7 +89,7 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     new.metadata_mut().remove("managedFields");
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
-    model.default(new);
+    model.default_update(old, new);
     if kind.counts_generation
         && ["spec", "template", "endpoints", "ports"].iter().any(|part| old.0.get(part) != new.0.get(part))
     {

@@ -42,7 +42,7 @@ impl Objects {
         let mut warnings = Vec::new();
         let object = self
             .change(target, options, |current| {
-                let mut document = Document { value: current.0.clone(), repeated: patch.repeated.clone() };
+                let mut document = patch.with_value(current.0.clone());
                 patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
                 let (object, found) = model.decode(document, options.field_validation)?;
                 warnings = found;

@@ -138,8 +138,10 @@ fn read_token(view: &View, token: &str) -> Result<(u64, Option<String>), ApiErro
     let (Some(revision), Some(start)) = (value["rv"].as_u64(), value["start"].as_str()) else {
         return Err(bad());
     };
+    // Revision 0 stands for the current one.
+    let revision = if revision == 0 { view.revision().0 } else { revision };
     if revision < view.floor().0 {
-        return Err(ApiError::Expired { asked: revision, floor: view.floor().0 });
+        return Err(ApiError::ExpiredPage { token: write_token(0, start) });
     }
     Ok((revision, Some(start.to_string())))
 }

@@ -3,7 +3,8 @@
 use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
-use api::{Object, decode, defaults, validate};
+use api::{Object, canonical, decode, defaults, validate};
+use raft_store::version;
 use serde_json::json;
 
 use super::{FieldValidation, Objects, Part};
@@ -12,17 +13,19 @@ use super::{FieldValidation, Objects, Part};
 #[derive(Clone)]
 pub struct Model {
     pub kind: &'static Kind,
+    /// Whether nodes of an earlier release may remain, which expect objects in the form that it stored.
+    pub is_legacy: bool,
 }
 
 impl Objects {
     pub async fn model(&self, kind: &'static Kind) -> Result<Model, ApiError> {
-        Ok(Model::builtin(kind))
+        Ok(Model { is_legacy: self.store.view().version() < version::EXTENSIONS, ..Model::builtin(kind) })
     }
 }
 
 impl Model {
     pub fn builtin(kind: &'static Kind) -> Model {
-        Model { kind }
+        Model { kind, is_legacy: false }
     }
 
     /// Returns the object without its unknown fields, and the warnings.
@@ -35,7 +38,18 @@ impl Model {
     }
 
     pub fn default(&self, object: &mut Object) {
-        defaults::apply(self.kind.type_name, &mut object.0);
+        match self.is_legacy {
+            true => defaults::apply_legacy(self.kind.type_name, &mut object.0),
+            false => canonical::apply(self.kind.type_name, &mut object.0),
+        }
+    }
+
+    /// Like `default`, for an object that replaces `old`. A mere change of spelling is undone.
+    pub fn default_update(&self, old: &Object, new: &mut Object) {
+        match self.is_legacy {
+            true => self.default(new),
+            false => canonical::apply_to_update(self.kind.type_name, &old.0, &mut new.0),
+        }
     }
 
     pub async fn validate(&self, old: Option<&Object>, new: &Object, _part: Part) -> Result<(), ApiError> {
@@ -49,10 +63,10 @@ impl Model {
 /// Decodes a body strictly, treating unknown and duplicate fields according to `validation`.
 pub(crate) fn decoded(
     kind: &Kind,
-    document: Document,
+    mut document: Document,
     validation: FieldValidation,
 ) -> Result<(Object, Vec<String>), ApiError> {
-    let Document { value: mut body, repeated } = document;
+    let mut body = document.value.take();
     if !body.is_object() {
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
@@ -73,9 +87,7 @@ pub(crate) fn decoded(
     if !found.mistyped.is_empty() {
         return Err(ApiError::BadRequest(format!("{}: {}", subject(), found.mistyped.join(", "))));
     }
-    let mut problems: Vec<String> =
-        repeated.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
-    problems.extend(found.unknown_messages());
+    let problems = document.field_problems(&found.unknown);
     match validation {
         FieldValidation::Strict if !problems.is_empty() => Err(ApiError::BadRequest(format!(
             "{}: strict decoding error: {}",

@@ -22,6 +22,11 @@ pub fn prepare(object: &mut Object) {
     object.0["status"] = json!({"phase": "Active"});
 }
 
+/// Selectors rely on the label with a namespace's name, so an update can neither change nor remove it.
+pub fn preserve(old: &Object, new: &mut Object) {
+    new.set_label("kubernetes.io/metadata.name", old.name());
+}
+
 /// A namespaced object can be created only in a namespace that is not terminating.
 pub fn check_open(view: &View, namespace: &str, kind: &Kind) -> Result<(), ApiError> {
     let entry = view

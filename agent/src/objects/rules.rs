@@ -62,9 +62,10 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 22] = [
+static RULES: [Rules; 23] = [
     Rules {
         kind: typed::Ingress::ID,
+        prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
         warnings: |object, namespace, view| {
             [ingress::Routes::faults_of(object.clone()), network::shared_hosts(object, namespace, view)]
                 .concat()
@@ -96,6 +97,7 @@ static RULES: [Rules; 22] = [
     Rules {
         kind: typed::Namespace::ID,
         prepare: namespace::prepare,
+        preserve: namespace::preserve,
         warnings: |object, _, _| proxies::namespace_warnings(object),
         is_deletable: |name| !namespace::DEFAULTS.contains(&name),
         on_terminating: |object, _, _| object.set(&["status", "phase"], json!("Terminating")),
@@ -152,14 +154,23 @@ static RULES: [Rules; 22] = [
         ..BASE
     },
     Rules { kind: typed::PodTemplate::ID, allocate: after_upgrade, ..BASE },
+    Rules { kind: typed::CSIDriver::ID, allocate: after_upgrade, ..BASE },
     Rules {
         kind: typed::StatefulSet::ID,
         prepare: |object| object.0["status"] = json!({"availableReplicas": 0, "replicas": 0}),
         ..BASE
     },
     Rules { kind: typed::DaemonSet::ID, prepare: daemon_set, ..BASE },
-    Rules { kind: typed::PersistentVolumeClaim::ID, prepare: pending, ..BASE },
-    Rules { kind: typed::PersistentVolume::ID, prepare: pending, ..BASE },
+    Rules {
+        kind: typed::PersistentVolumeClaim::ID,
+        prepare: |claim| pending(claim, "kubernetes.io/pvc-protection"),
+        ..BASE
+    },
+    Rules {
+        kind: typed::PersistentVolume::ID,
+        prepare: |volume| pending(volume, "kubernetes.io/pv-protection"),
+        ..BASE
+    },
     Rules { kind: typed::StorageClass::ID, is_deletable: |name| name != control::LOCAL_PATH, ..BASE },
     Rules {
         kind: typed::Job::ID,
@@ -184,6 +195,18 @@ static RULES: [Rules; 22] = [
     },
     BASE,
 ];
+
+/// A write to the status of a built-in kind also sets the annotations, unless the request has none at all.
+pub fn take_annotations(kind: &Kind, old: &Object, requested: &Object, new: &mut Object) {
+    let annotations = requested.meta().annotations();
+    if annotations.exists()
+        && annotations.json() != old.meta().annotations().json()
+        && api::KINDS.contains(kind)
+    {
+        new.edit_meta().annotations().set_or_omit(annotations);
+        (Rules::of(kind).preserve)(old, new);
+    }
+}
 
 /// For kinds that earlier releases do not know: their leaders would neither act on the objects nor delete them.
 fn after_upgrade(
@@ -218,7 +241,11 @@ fn daemon_set(object: &mut Object) {
     object.0["status"] = counts.iter().map(|count| ((*count).to_string(), json!(0))).collect();
 }
 
-fn pending(object: &mut Object) {
+/// The finalizer keeps a claim or volume while it is in use.
+fn pending(object: &mut Object, finalizer: &str) {
+    if !object.finalizers().contains(&finalizer) {
+        object.edit_meta().finalizers().push(finalizer);
+    }
     object.0["status"] = json!({"phase": "Pending"});
 }
 

@@ -22,6 +22,7 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
     if let Some(holder) = old.annotation(HOLDER) {
         new.set_annotation(HOLDER, holder);
     }
+    drop_fields_of_old_type(old, new);
     if new.text("/spec/type") == "ExternalName" {
         return;
     }
@@ -33,6 +34,25 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
         }
     }
     keep_node_ports(old, new);
+}
+
+/// A change of type removes the fields that only the old type has, unless the same request changes them.
+fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
+    const EXTERNAL: &[&str] = &["NodePort", "LoadBalancer"];
+    const WITH_ADDRESS: &[&str] = &["", "ClusterIP", "NodePort", "LoadBalancer"];
+    for (field, types) in [
+        ("allocateLoadBalancerNodePorts", ["LoadBalancer"].as_slice()),
+        ("loadBalancerClass", &["LoadBalancer"]),
+        ("externalTrafficPolicy", EXTERNAL),
+        ("internalTrafficPolicy", WITH_ADDRESS),
+        ("ipFamilies", WITH_ADDRESS),
+        ("ipFamilyPolicy", WITH_ADDRESS),
+    ] {
+        let [had, has] = [old, &*new].map(|service| types.contains(&service.text("/spec/type")));
+        if had && !has && old.0["spec"][field] == new.0["spec"][field] {
+            new.0["spec"].as_object_mut().map(|spec| spec.remove(field));
+        }
+    }
 }
 
 /// Ports are matched by name, because their numbers may change. A node port that another port requests goes
@@ -70,6 +90,10 @@ pub fn allocate(
             .filter(|previous| !previous.is_empty() && *previous != "None");
         plan =
             previous.into_iter().fold(plan, |plan, previous| plan.delete(&format!("{ADDRESSES}{previous}")));
+    }
+    let listed = object.text("/spec/clusterIPs/0").to_string();
+    if object.text("/spec/clusterIP").is_empty() && !listed.is_empty() {
+        object.set(&["spec", "clusterIP"], json!(listed));
     }
     let wants_address = !is_external_name && object.text("/spec/clusterIP") != "None";
     if wants_address && old.is_none_or(|old| old.text("/spec/clusterIP").is_empty()) {

@@ -85,7 +85,7 @@ async fn change(
             patch::apply(asked, name, format, &body.value, &mut value)?;
         }
         let value = older::renewed(asked, value, Some(&current.0))?;
-        let document = Document { value, repeated: body.repeated.clone() };
+        let document = body.with_value(value);
         let (object, found) = decoded(resource.kind, document, options.field_validation)?;
         warnings = found;
         Ok(object)

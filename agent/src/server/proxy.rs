@@ -1,12 +1,17 @@
 //! `pods/NAME/proxy` and `services/NAME/proxy`: proxies HTTP requests through the API server to pods.
 //! Redirects are not followed.
 
+mod links;
+
 use api::Object;
 use api::errors::ApiError;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE};
-use hyper::{Request, StatusCode, Uri, Version};
+use hyper::header::{
+    ACCEPT, ACCEPT_ENCODING, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName,
+    HeaderValue, LOCATION, TRANSFER_ENCODING, UPGRADE,
+};
+use hyper::{Method, Request, StatusCode, Uri, Version};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,6 +23,7 @@ use crate::clock::spawn;
 use crate::node::worker::probing::tls;
 use crate::objects::{Freshness, Objects, Target};
 use crate::timing::DIAL_TIMEOUT;
+use links::Links;
 
 /// Both directions of a connection, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -56,6 +62,11 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     };
     let object = objects.get(target, Freshness::Linearizable).await?;
     let (host, port) = place(&object, wanted.port)?;
+    if let Some(location) = with_slash(&request) {
+        let mut moved = http::plain(301, "");
+        moved.headers_mut().insert(LOCATION, location);
+        return Ok(moved);
+    }
     let connecting = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect((host, port))).await;
     let unavailable = |error: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("error trying to reach {host}:{port} of {name}: {error}"))
@@ -92,18 +103,38 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     if let Some(Ok(moved)) = moved.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
         answer.headers_mut().insert(LOCATION, moved);
     }
-    let (head, mut body) = answer.into_parts();
+    let (mut head, mut body) = answer.into_parts();
+    let is_page =
+        head.headers.get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"));
+    let is_whole = head.status != StatusCode::PARTIAL_CONTENT && !head.headers.contains_key(CONTENT_ENCODING);
+    let mut links = (is_page && is_whole).then(|| Links::new(prefix));
+    if links.is_some() {
+        head.headers.remove(CONTENT_LENGTH);
+    }
     let (pieces, taken) = http::chunks(4);
     spawn(async move {
         while let Some(Ok(frame)) = body.frame().await {
-            if let Ok(bytes) = frame.into_data()
-                && pieces.send(bytes).await.is_err()
-            {
+            let Ok(bytes) = frame.into_data() else { continue };
+            let bytes = links.as_mut().map_or(bytes.clone(), |links| links.rewrite(&bytes).into());
+            if pieces.send(bytes).await.is_err() {
                 return;
             }
         }
+        if let Some(links) = links {
+            let _ = pieces.send(links.finish().into()).await;
+        }
     });
     Ok(hyper::Response::from_parts(head, taken.boxed()))
+}
+
+/// Where to redirect a read of `.../proxy`, so that the page's relative links stay below the proxy.
+fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
+    let (path, is_read) = (request.uri().path(), matches!(*request.method(), Method::GET | Method::HEAD));
+    if !is_read || split(path).0 != path || request.headers().contains_key(UPGRADE) {
+        return None;
+    }
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    HeaderValue::from_str(&format!("{path}/{query}")).ok()
 }
 
 /// Rewrites the request for the target server. Returns the proxy's path to that server.
@@ -120,6 +151,10 @@ fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError
     headers.insert(HOST, host);
     if !headers.contains_key(UPGRADE) {
         headers.remove(CONNECTION);
+    }
+    // The links of a compressed page could not be rewritten.
+    if headers.get(ACCEPT).is_some_and(|media| media.as_bytes().starts_with(b"text/html")) {
+        headers.remove(ACCEPT_ENCODING);
     }
     for own in ["authorization", "keep-alive", "te", "proxy-connection"] {
         headers.remove(HeaderName::from_static(own));

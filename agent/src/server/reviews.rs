@@ -33,6 +33,10 @@ pub async fn answer(
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
+    let accepted = request.headers().get(hyper::header::ACCEPT).and_then(|value| value.to_str().ok());
+    if accepted.is_some_and(|accepted| accepted.split(',').all(|form| form.contains("as=Table"))) {
+        return http::refuse(request, ApiError::NotAcceptable).await;
+    }
     let media = http::content_type(&request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
     // A status that is sent along is overwritten.

@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
                     // What cannot follow it is found out here.
                     self.next()?;
                     let repeated = std::mem::take(&mut self.repeated);
-                    return Ok(Some((line, Document { value, repeated })));
+                    return Ok(Some((line, Document { value, repeated, source: Vec::new() })));
                 }
             }
         }

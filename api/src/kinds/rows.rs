@@ -35,7 +35,7 @@ pub(super) const BASE: Kind = Kind {
 };
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 43] = [
+pub static KINDS: [Kind; 44] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -370,6 +370,20 @@ pub static KINDS: [Kind; 43] = [
         cells: tables::storage::class,
         validate: validate::volume::check_class,
         validate_update: validate::volume::check_class_update,
+        ..BASE
+    },
+    Kind {
+        group: "storage.k8s.io",
+        kind: "CSIDriver",
+        plural: "csidrivers",
+        singular: "csidriver",
+        namespaced: false,
+        type_name: "storage.v1.CSIDriver",
+        counts_generation: true,
+        idle: true,
+        columns: tables::CSI_DRIVER,
+        cells: tables::storage::csi_driver,
+        validate_update: validate::volume::check_driver_update,
         ..BASE
     },
     Kind {

@@ -90,6 +90,22 @@ pub fn class(object: &Object, now: Timestamp) -> Vec<Value> {
     ]
 }
 
+pub fn csi_driver(object: &Object, now: Timestamp) -> Vec<Value> {
+    let spec = crate::typed::CSIDriver::of(object).spec();
+    let audiences = spec.token_requests().map(|request| request.json()["audience"].as_str().unwrap_or(""));
+    let audiences: Vec<&str> = audiences.collect();
+    vec![
+        json!(object.name()),
+        json!(spec.attach_required().unwrap_or(true)),
+        json!(spec.pod_info_on_mount() == Some(true)),
+        json!(spec.storage_capacity() == Some(true)),
+        json!(if audiences.is_empty() { "<unset>".into() } else { audiences.join(",") }),
+        json!(spec.requires_republish() == Some(true)),
+        super::or_none(super::join(spec.volume_lifecycle_modes().map(String::from))),
+        super::created(object, now),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -146,13 +146,8 @@ pub fn mounts(at: &str, container: &Value, volumes: &[String], causes: &mut Vec<
             let message = format!("Not found: \"{volume}\"");
             causes.push(Cause { reason: "FieldValueNotFound", message, field: format!("{at}.name") });
         }
-        let why = match path {
-            _ if !path.starts_with('/') => "must be an absolute path",
-            _ if paths.contains(&path) => "must be unique",
-            _ => "",
-        };
-        if !why.is_empty() {
-            causes.push(Cause::invalid(&format!("{at}.mountPath"), &mount["mountPath"], why));
+        if paths.contains(&path) {
+            causes.push(Cause::invalid(&format!("{at}.mountPath"), &mount["mountPath"], "must be unique"));
         }
         paths.push(path);
         one_of(&at, mount, "mountPropagation", &["None", "HostToContainer", "Bidirectional"], causes);

@@ -27,6 +27,12 @@ pub fn check(object: &Object) -> Vec<Cause> {
         let why = "the selector is generated for each Job";
         causes.push(Cause::forbidden("spec.jobTemplate.spec.manualSelector", why));
     }
+    if !spec["jobTemplate"]["spec"]["selector"].is_null() {
+        causes.push(Cause::forbidden(
+            "spec.jobTemplate.spec.selector",
+            "the selector is generated for each Job",
+        ));
+    }
     causes.extend(super::labels("spec.jobTemplate.labels", spec.pointer("/jobTemplate/metadata/labels")));
     causes.extend(template(object));
     causes
@@ -49,7 +55,9 @@ fn schedule(spec: &Value, causes: &mut Vec<Cause>) {
 /// Validates the Job template with the rules for Jobs.
 fn template(object: &Object) -> Vec<Cause> {
     let name = format!("{}-{}", object.name(), "0".repeat(8));
-    let run = Object(json!({"metadata": {"name": name}, "spec": object.0["spec"]["jobTemplate"]["spec"]}));
+    let mut run =
+        Object(json!({"metadata": {"name": name}, "spec": object.0["spec"]["jobTemplate"]["spec"]}));
+    crate::defaults::apply("batch.v1.Job", &mut run.0);
     let mut causes = job::check(&run);
     for cause in &mut causes {
         if let Some(field) = cause.field.strip_prefix("spec.") {

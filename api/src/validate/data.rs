@@ -36,7 +36,11 @@ fn too_long(field: &str) -> Cause {
 
 pub fn config_map(object: &Object) -> Vec<Cause> {
     let mut causes = entries(object, &["data", "binaryData"]);
-    if object.to_vec().len() > MOST {
+    let length = |field: &str| {
+        let values = object.0[field].as_object().into_iter().flatten();
+        values.filter_map(|(_, value)| value.as_str()).map(str::len).sum::<usize>()
+    };
+    if length("data") + length("binaryData") / 4 * 3 > MOST {
         causes.push(too_long(""));
     }
     causes

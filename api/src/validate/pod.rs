@@ -276,7 +276,6 @@ mod tests {
                 "spec.containers[1].name",
                 "spec.containers[1].image",
                 "spec.containers[1].volumeMounts[0].name",
-                "spec.containers[1].volumeMounts[0].mountPath",
             ]
         );
     }

@@ -52,9 +52,10 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
     modes("spec", spec, &mut causes);
     size("spec", "capacity", &spec["capacity"], &mut causes);
     one_of("spec", spec, "persistentVolumeReclaimPolicy", &["Delete", "Retain"], &mut causes);
-    let places = ["hostPath", "local"].map(|kind| (kind, &spec[kind]));
+    let places = ["hostPath", "local", "csi"].map(|kind| (kind, &spec[kind]));
     let mut places = places.into_iter().filter(|(_, place)| !place.is_null());
     match (places.next(), places.next()) {
+        (Some(("csi", _)), None) => {}
         (Some((kind, place)), None) => {
             let path = place["path"].as_str().unwrap_or("");
             if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
@@ -66,7 +67,9 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
             "spec",
             "must specify a volume type: this release supports hostPath and local",
         )),
-        _ => causes.push(Cause::forbidden("spec.local", "may not specify more than 1 volume type")),
+        (_, Some((kind, _))) => {
+            causes.push(Cause::forbidden(&format!("spec.{kind}"), "may not specify more than 1 volume type"))
+        }
     }
     if !spec["local"].is_null() && spec["nodeAffinity"]["required"].is_null() {
         causes.push(Cause::required("spec.nodeAffinity", "Local volume requires node affinity"));
@@ -78,7 +81,7 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
 pub fn check_volume_update(old: &Object, new: &Object) -> Vec<Cause> {
     let changed = |fields: &[&str]| fields.iter().any(|field| old.0["spec"][field] != new.0["spec"][field]);
     let mut causes = Vec::new();
-    if changed(&["hostPath", "local"]) {
+    if changed(&["hostPath", "local", "csi"]) {
         let why = "spec.persistentvolumesource is immutable after creation";
         causes.push(Cause::forbidden("spec.persistentvolumesource", why));
     }
@@ -123,6 +126,10 @@ pub fn check_class_update(old: &Object, new: &Object) -> Vec<Cause> {
             Cause::forbidden(field, "updates to this field are forbidden: create another StorageClass")
         })
         .collect()
+}
+
+pub fn check_driver_update(old: &Object, new: &Object) -> Vec<Cause> {
+    super::workload::immutable(old, new, &["attachRequired", "volumeLifecycleModes"])
 }
 
 fn modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {

@@ -65,7 +65,9 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
         None => pods.succeeded > 0 && pods.active.is_empty(),
     };
     if done {
-        return Some(Outcome::complete("CompletionsReached", "Reached expected number of succeeded pods"));
+        let by_policy = pods.progress.as_ref().and_then(|progress| met_success_policy(job, progress));
+        return by_policy
+            .or(Some(Outcome::complete("CompletionsReached", "Reached expected number of succeeded pods")));
     }
     let limit = backoff_limit(job);
     let exceeds_restarts =
@@ -94,6 +96,10 @@ fn evaluate_indexes(job: &Object, progress: &Progress) -> Option<Outcome> {
     if failed > 0 && failed + progress.succeeded.count() >= progress.completions {
         return Some(Outcome::failed("FailedIndexes", "Job has failed indexes"));
     }
+    met_success_policy(job, progress)
+}
+
+fn met_success_policy(job: &Object, progress: &Progress) -> Option<Outcome> {
     let index = Job::of(job).spec().success_policy().rules().position(|rule| is_met(rule, progress))?;
     Some(Outcome::complete("SuccessPolicy", &format!("Matched rules at index {index}")))
 }

@@ -203,6 +203,7 @@ fn the_success_policy_completes_a_job_early() {
         (json!({"succeededIndexes": "0,2"}), ["0", "2"].as_slice()),
         (json!({"succeededIndexes": "1-3", "succeededCount": 1}), &["0", "2"]),
         (json!({"succeededCount": 3}), &["0", "1", "3"]),
+        (json!({"succeededCount": 4}), &["0", "1", "2", "3"]),
     ] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, with(indexed(4, 4), json!({"successPolicy": {"rules": [rule]}})));

@@ -114,15 +114,15 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     files::replace(&paths.etc("resolv.conf"), resolv_conf(spec).as_bytes(), 0o644)
 }
 
-/// A pod on the host's network has the machine's own file, with its lines behind.
+/// A pod on the host's network gets the node's entries first. Programs recognize a generated file by its first line.
 fn hosts(spec: &PodSpec, machines: &str) -> String {
     let mut text = match spec.host_network {
-        true => format!("{}\n", machines.trim_end()),
-        false => "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".into(),
+        true => format!("# Kubernetes-managed hosts file (host network).\n{}\n", machines.trim_end()),
+        false => "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".into(),
     };
     for (address, names) in &spec.hosts {
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{address}\t{}", names.join(" "));
+        let _ = writeln!(text, "{address}\t{}", names.join("\t"));
     }
     text
 }

@@ -109,10 +109,10 @@ impl Lines {
         }
     }
 
-    /// The stream ended: what is left is a line.
+    /// The stream has ended. What is left is a line without a newline.
     pub fn end(&mut self, stream: Stream, now: Timestamp, out: &mut Vec<u8>) {
         if !self.partial.is_empty() {
-            self.emit(stream, now, 'F', out);
+            self.emit(stream, now, 'P', out);
         }
         self.partial = Vec::new();
     }
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn pieces_become_lines() {
-        assert_eq!(lines(&[b"a\nb", b"c\n\n", b"d"]), "F a\nF bc\nF \nF d\n");
+        assert_eq!(lines(&[b"a\nb", b"c\n\n", b"d"]), "F a\nF bc\nF \nP d\n");
         assert_eq!(lines(&[]), "");
     }
 

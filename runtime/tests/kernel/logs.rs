@@ -59,10 +59,10 @@ fn since_limit_and_long_lines() {
             all.push(line);
         }
         let partial: Vec<bool> = all.iter().map(|line| line.partial).collect();
-        assert_eq!(partial, [true, true, false, false]);
+        assert_eq!(partial, [true, true, false, true]);
         assert_eq!(all.iter().map(|line| line.text.len()).sum::<usize>(), 40_004);
         let since = LogOptions { since: Some(all[3].time), ..LogOptions::default() };
-        assert_eq!(host.log_with(&uid, "main", since).await, "last\n");
+        assert_eq!(host.log_with(&uid, "main", since).await, "last");
         let limit = LogOptions { limit_bytes: Some(100), ..LogOptions::default() };
         assert_eq!(host.log_with(&uid, "main", limit).await.len(), 100);
     });

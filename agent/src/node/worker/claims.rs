@@ -2,9 +2,11 @@
 //!
 //! A directory that skein did not create is never removed, and a lost one is never recreated.
 
+mod ownership;
+
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +28,7 @@ use crate::events::Report;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, Objects, Target, WriteOptions};
 use crate::store::{decode_object, shared_object};
+use ownership::Scope;
 
 /// Delay before a failed removal of a directory is retried.
 const RETRY: Duration = Duration::from_secs(30);
@@ -46,6 +49,9 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         let _ = tokio::time::timeout(BINDING, changes.wait_for(are_bound)).await;
     }
     let here = runtime.pods().await;
+    // Once a container has been started, the files are the pod's to manage.
+    let is_first = !here.iter().any(|own| own.spec.uid.as_str() == pod.uid() && !own.containers.is_empty());
+    let scope = Scope::from(Pod::of(pod).spec().security_context().fs_group_change_policy());
     let (view, mut located) = (objects.store.view(), pod.clone());
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
@@ -57,7 +63,8 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
                 "waiting for the deleted pod {namespace}/{name} to stop: it may still write to the volume"
             ));
         }
-        let path = prepare(objects, &found, volume_group(pod))
+        let group = volume_group(pod).filter(|_| is_first && !volume.persistent_volume_claim().read_only());
+        let path = prepare(objects, &found, group.map(|group| (group, scope)))
             .await
             .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?;
         if let Some(mut item) = Pod::edit(&mut located).spec().volumes().items().nth(index) {
@@ -127,8 +134,14 @@ fn mount_read_only(pod: &mut Object, volume: &str) {
 }
 
 /// A volume's location, as a pod's `hostPath`. Its directory is created on first use.
-async fn prepare(objects: &Objects, volume: &Object, group: Option<u32>) -> Result<Value, String> {
+async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>) -> Result<Value, String> {
     let spec = PersistentVolume::of(volume).spec();
+    if spec.csi().exists() {
+        return Err(
+            "this release cannot mount csi volumes: use a hostPath or local volume, or the class local-path"
+                .into(),
+        );
+    }
     if spec.host_path().exists() {
         return Ok(spec.host_path().into());
     }
@@ -149,18 +162,16 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<u32>) -> Resu
     Ok(json!({"path": path, "type": "Directory"}))
 }
 
-/// A new directory is writable by all, like an emptyDir. New files in it belong to the pod's group, if it has one.
-fn create_directory(path: &Path, is_new: bool, group: Option<u32>) -> io::Result<()> {
+/// A new directory is writable by all, like an emptyDir. Its files belong to the pod's group, if it has one.
+fn create_directory(path: &Path, is_new: bool, group: Option<(u32, Scope)>) -> io::Result<()> {
     if is_new {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
     }
-    let found = fs::metadata(path)?;
-    if group.is_some_and(|group| group != found.gid() || found.mode() & 0o2000 == 0) {
-        chown(path, None, group)?;
-        fs::set_permissions(path, Permissions::from_mode(found.mode() | 0o2070))?;
+    match group {
+        Some((group, scope)) => ownership::assign(path, group, scope),
+        None => fs::metadata(path).map(drop),
     }
-    Ok(())
 }
 
 fn with_finalizer(volume: &Object, has_directory: bool) -> Object {
@@ -244,6 +255,8 @@ fn remove(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use images::Digest;
     use runtime::clock::Timestamp;
     use runtime::ids::{ContainerName, PodUid};
@@ -308,7 +321,7 @@ mod tests {
         create_directory(&path, true, None).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777);
         let own = fs::metadata(&path).unwrap().gid();
-        create_directory(&path, false, Some(own)).unwrap();
+        create_directory(&path, false, Some((own, Scope::Nothing))).unwrap();
         assert_eq!(
             fs::metadata(&path).unwrap().mode() & 0o7777,
             0o2777,

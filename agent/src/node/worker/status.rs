@@ -68,11 +68,13 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
     let main = spec.containers().map(|spec| container(pod, spec, policy, Reason::ContainerCreating, seen));
     let mut main: Vec<Value> = main.collect();
     let has_started = main.iter().any(|status| !Reported::new(status).container_id().is_empty());
-    let initialized = has_started
-        || spec.init_containers().zip(&init).all(|(spec, status)| match is_sidecar(spec) {
-            true => Reported::new(status).started() == Some(true),
-            false => has_succeeded(status),
-        });
+    let incomplete = spec.init_containers().zip(&init).filter(|(spec, status)| match is_sidecar(*spec) {
+        _ if has_started => false,
+        true => Reported::new(status).started() != Some(true),
+        false => !has_succeeded(status),
+    });
+    let incomplete: Vec<&str> = incomplete.map(|(spec, _)| spec.name()).collect();
+    let initialized = incomplete.is_empty();
     if !initialized && failure_reason(pod).is_none() {
         for status in &mut main {
             Reported::edit_json(status)
@@ -94,7 +96,7 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
     let mut status = json!({
         "phase": phase.as_str(), "hostIP": seen.host_ip, "hostIPs": [{"ip": seen.host_ip}],
         "startTime": duration::rfc3339(seen.now), "containerStatuses": main, "observedGeneration": pod.generation(),
-        "conditions": conditions(pod, phase, initialized, ready, seen),
+        "conditions": conditions(pod, phase, &incomplete, ready, seen),
     });
     let mut edit = PodStatus::edit_json(&mut status);
     edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
@@ -271,11 +273,11 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
 fn conditions(
     pod: &Object,
     phase: PodPhase<'_>,
-    initialized: bool,
+    incomplete: &[&str],
     ready: bool,
     seen: &Observed<'_>,
 ) -> Vec<Value> {
-    let old = Pod::of(pod).status();
+    let (old, initialized) = (Pod::of(pod).status(), incomplete.is_empty());
     let why = match phase {
         PodPhase::Succeeded => "PodCompleted",
         PodPhase::Failed => "PodFailed",
@@ -289,6 +291,12 @@ fn conditions(
     ];
     let mut list: Vec<Value> =
         wanted.iter().map(|(name, holds, reason)| condition(old, name, *holds, reason, seen.now)).collect();
+    if let Some(own) =
+        list.iter_mut().find(|own| PodCondition::new(own).reason() == "ContainersNotInitialized")
+    {
+        let message = format!("containers with incomplete status: [{}]", incomplete.join(" "));
+        PodCondition::edit_json(own).message().set(&message);
+    }
     // Conditions of other writers, such as the scheduler, are kept.
     let others = old.conditions().filter(|other| wanted.iter().all(|(name, ..)| other.type_() != *name));
     list.extend(others.map(Value::from));

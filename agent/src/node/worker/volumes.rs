@@ -38,9 +38,18 @@ pub fn mounts(
         let name = mount.name();
         let volume = find(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
         let sub_path = non_empty(mount.sub_path_expr()).map(|path| expanded(path, env));
+        if let Some(path) =
+            sub_path.as_ref().filter(|path| path.starts_with('/') || path.split('/').any(|part| part == ".."))
+        {
+            let why = "which must be a relative path without '..'";
+            return Err(SpecError::Invalid(format!(
+                "the subPathExpr of volume {name} expands to {path:?}, {why}"
+            )));
+        }
+        let root = if mount.mount_path().starts_with('/') { "" } else { "/" };
         Ok(Mount {
             source: source(volume, pod, context)?,
-            target: mount.mount_path().into(),
+            target: format!("{root}{}", mount.mount_path()),
             read_only: mount.read_only(),
             sub_path: sub_path.or_else(|| non_empty(mount.sub_path()).map(String::from)),
             propagation: match mount.mount_propagation() {

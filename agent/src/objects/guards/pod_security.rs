@@ -44,8 +44,10 @@ fn denied(pod: &str, why: String) -> ApiError {
 }
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+    let keeps_annotations =
+        write.old.is_some_and(|old| old.meta().annotations().json() == write.new.meta().annotations().json());
     match (write.kind.id(), write.templates()) {
-        _ if matches!(write.part, Part::Status | Part::Scale) => Ok(()),
+        _ if matches!(write.part, Part::Status | Part::Scale) && keeps_annotations => Ok(()),
         (Namespace::ID, _) => check_namespace(caller, write),
         (ControllerRevision::ID, _) | (_, None) => Ok(()),
         (_, Some((_, pod))) => check_pod(caller, write, pod),

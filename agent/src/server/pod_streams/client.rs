@@ -211,6 +211,11 @@ impl Outlet {
         self.out.send(framed).await.is_ok()
     }
 
+    /// Sends bytes as they are, for a protocol without streams.
+    pub async fn send_message(&self, bytes: Bytes) {
+        let _ = self.out.send(bytes).await;
+    }
+
     /// Ends this stream.
     pub async fn end(&self, stream: u32) {
         if self.framing == Framing::Spdy {

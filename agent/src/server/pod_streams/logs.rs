@@ -1,19 +1,22 @@
 //! Serves container logs, selecting the requested lines.
 
 use api::errors::ApiError;
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::UPGRADE;
 use quinn::SendStream;
 use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
 use runtime::{LogError, LogOptions, LogReceiver};
 
+use super::client::{Client, Negotiated};
 use super::{Place, check, node_of, place};
 use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, LogSelection, Response};
-use crate::server::http::{self, Reply};
+use crate::server::http::{self, Answer, Reply};
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
 
@@ -28,12 +31,40 @@ pub enum Source {
 }
 
 /// `GET .../pods/NAME/log`.
-pub async fn log(access: &PodAccess, resource: &Resource, request: &Request<Incoming>) -> Reply {
+pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incoming>) -> Reply {
     let query = Query::parse(request.uri().query());
     let (namespace, name) =
         (resource.namespace.as_deref().unwrap_or(""), resource.name.as_deref().unwrap_or(""));
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
-    stream(access, place, Source::Live, &query).await
+    let is_websocket =
+        request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let negotiated = is_websocket.then(|| Negotiated::of(&request, &["binary.k8s.io"], &[])).transpose()?;
+    let answer = stream(access, place, Source::Live, &query).await?;
+    Ok(match negotiated {
+        Some(negotiated) => negotiated.begin(request, |client| send_messages(answer, client)),
+        None => answer,
+    })
+}
+
+/// Sends a log as binary WebSocket messages, until it ends or the client disconnects.
+async fn send_messages(log: Answer, mut client: Client) {
+    let (mut body, outlet) = (log.into_body(), client.outlet());
+    let sending = async {
+        while let Some(Ok(frame)) = body.frame().await {
+            outlet.send_message(frame.into_data().unwrap_or_default()).await;
+        }
+    };
+    tokio::select! {
+        () = sending => {}
+        () = async { while client.next().await.is_some() {} } => {}
+    }
+}
+
+/// Cuts a chunk to what is `left` of `limitBytes`, which also counts timestamps.
+fn within(left: &mut u64, mut chunk: Bytes) -> Bytes {
+    chunk.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
+    *left -= chunk.len() as u64;
+    chunk
 }
 
 /// Streams a log from the node that has it.
@@ -52,13 +83,14 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
         limit_bytes: query.number("limitBytes")?,
     };
     let (sender, body) = http::chunks(16);
+    let mut left = mode.limit_bytes.unwrap_or(u64::MAX);
     if place.node == cluster.name() {
         let mut lines = open_log(&access.runtime, source, &place.uid, &place.container, &mode)
             .map_err(ApiError::BadRequest)?;
         spawn(async move {
             let sending = async {
                 while let Some(bytes) = next_lines(&mut lines, mode.timestamps).await {
-                    let _ = sender.send(bytes.into()).await;
+                    let _ = sender.send(within(&mut left, bytes.into())).await;
                 }
             };
             tokio::select! {
@@ -81,7 +113,7 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
         spawn(async move {
             let sending = async {
                 while let Ok(Some(chunk)) = receive.read_chunk(64 << 10, true).await {
-                    let _ = sender.send(chunk.bytes).await;
+                    let _ = sender.send(within(&mut left, chunk.bytes)).await;
                 }
             };
             tokio::select! {

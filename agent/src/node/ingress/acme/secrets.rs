@@ -39,10 +39,7 @@ pub async fn write(
         Err(ApiError::NotFound { .. }) => {
             let of = if data.get("tls.crt").is_none() { "Opaque" } else { "kubernetes.io/tls" };
             let value = filled(Object(json!({"metadata": {"name": place.name}, "type": of}))).0;
-            objects
-                .create(place.kind, place.namespace, Document { value, repeated: Vec::new() }, options)
-                .await
-                .map(drop)
+            objects.create(place.kind, place.namespace, Document::from(value), options).await.map(drop)
         }
         changed => changed.map(drop),
     }

@@ -1,0 +1,254 @@
+//! The rules for single fields, and for combinations of fields within one type.
+
+use std::net::IpAddr;
+
+use serde_json::Value;
+
+use super::Rule::{self, AtLeast, Between, Keys, Labels, Name, OneOf, Port, Text};
+use crate::names::{self, NameForm};
+
+const LABEL: Rule = Name(NameForm::Label);
+const SUBDOMAIN: Rule = Name(NameForm::Subdomain);
+const QUALIFIED: &str =
+    "must be PREFIX/NAME or NAME, where NAME has at most 63 letters, digits, '-', '_' or '.'";
+const KEY: Rule = Text(names::is_label_key, QUALIFIED);
+const VALUE: Rule = Text(names::is_label_value, "must be at most 63 letters, digits, '-', '_' or '.'");
+const IP: Rule = Text(|text| text.parse::<IpAddr>().is_ok(), "must be an IP address");
+const MODE: Rule = Between(0, 0o777);
+const PROTOCOL: Rule = OneOf(&["SCTP", "TCP", "UDP"]);
+const EFFECT: Rule = OneOf(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
+const WITH_DOMAIN: Rule = Text(
+    |text| {
+        text.contains('/')
+            && names::problem(NameForm::Subdomain, text.split('/').next().unwrap_or("")).is_none()
+    },
+    "must be DOMAIN/PATH, such as example.com/name",
+);
+const FILE: Rule = Text(
+    |path| !path.starts_with('/') && !path.starts_with("..") && !has_parent_step(path),
+    "must be a relative path that neither starts with nor contains '..'",
+);
+const DATA_KEY: Rule = Text(
+    |key| key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)),
+    "must consist of letters, digits, '-', '_' or '.'",
+);
+pub const PORT_NAME: Rule = Text(
+    |name| {
+        name.len() <= 15
+            && names::is_label(name)
+            && !name.contains("--")
+            && name.contains(char::is_alphabetic)
+    },
+    "must be at most 15 lowercase letters, digits or single '-', with at least one letter",
+);
+
+fn has_parent_step(path: &str) -> bool {
+    path.split('/').any(|part| part == "..")
+}
+
+fn is_sysctl(name: &str) -> bool {
+    name.len() <= 253
+        && name.split(['.', '/']).all(|part| {
+            !part.starts_with('_')
+                && !part.ends_with('_')
+                && names::problem(NameForm::Subdomain, &part.replace('_', "-")).is_none()
+        })
+}
+
+fn is_finalizer(name: &str) -> bool {
+    names::is_label_key(name)
+        && (name.contains('/') || ["kubernetes", "orphan", "foregroundDeletion"].contains(&name))
+}
+
+fn is_container_resource(name: &str) -> bool {
+    let resource = name.strip_prefix("limits.").or(name.strip_prefix("requests."));
+    resource.is_some_and(|name| {
+        ["cpu", "memory", "ephemeral-storage"].contains(&name) || name.starts_with("hugepages-")
+    })
+}
+
+/// Types are named without their group, except where two groups have the name.
+pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
+    let (group, name) =
+        type_name.split_once('.').and_then(|(group, rest)| Some((group, rest.split_once('.')?.1)))?;
+    Some(match (name, field) {
+        _ if ["skein", "certmanager"].contains(&group) => return None,
+        ("ObjectMeta", "finalizers") | ("NamespaceSpec", "finalizers") => {
+            Text(is_finalizer, "must be DOMAIN/NAME, such as example.com/cleanup")
+        }
+        ("ObjectMeta", "annotations") => {
+            Keys(|key| names::is_label_key(&key.to_ascii_lowercase()), QUALIFIED)
+        }
+        ("LabelSelector", "matchLabels") | ("Scheduling", "nodeSelector") => Labels,
+        ("LabelSelectorRequirement" | "NodeSelectorRequirement" | "Taint" | "Toleration", "key") => KEY,
+        ("LabelSelectorRequirement", "operator") => OneOf(&["In", "NotIn", "Exists", "DoesNotExist"]),
+        ("LabelSelectorRequirement", "values") | ("Taint" | "Toleration", "value") => VALUE,
+        ("Taint" | "Toleration", "effect") => EFFECT,
+        ("Toleration", "operator") => OneOf(&["Equal", "Exists"]),
+
+        ("PodSpec", "activeDeadlineSeconds") => Between(1, i32::MAX.into()),
+        ("PodSpec", "serviceAccountName" | "serviceAccount" | "nodeName") => SUBDOMAIN,
+        ("PodOS", "name") => OneOf(&["linux", "windows"]),
+        ("PodSecurityContext", "fsGroupChangePolicy") => OneOf(&["Always", "OnRootMismatch"]),
+        ("SeccompProfile" | "AppArmorProfile", "type") => {
+            OneOf(&["Localhost", "RuntimeDefault", "Unconfined"])
+        }
+        ("Sysctl", "name") => Text(is_sysctl, "must be lowercase words that are separated by '.' or '/'"),
+        ("PodDNSConfig", "nameservers") | ("HostAlias", "ip") => IP,
+        ("PodAffinityTerm", "topologyKey" | "matchLabelKeys" | "mismatchLabelKeys")
+        | ("TopologySpreadConstraint", "matchLabelKeys") => KEY,
+        ("PodAffinityTerm", "namespaces") => LABEL,
+        ("Container", "restartPolicy") => OneOf(&["Always", "Never", "OnFailure"]),
+        ("ContainerPort", "name") => PORT_NAME,
+        (
+            "HTTPGetAction" | "TCPSocketAction" | "ServicePort" | "NetworkPolicyPort",
+            "port" | "targetPort",
+        ) => Port,
+        ("HTTPHeader", "name") => Text(
+            |name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'),
+            "must consist of letters, digits or '-'",
+        ),
+        ("Probe", "terminationGracePeriodSeconds") => AtLeast(1),
+        ("SleepAction", "seconds") | ("EmptyDirVolumeSource", "sizeLimit") | ("Overhead", "podFixed") => {
+            AtLeast(0)
+        }
+        ("ConfigMapKeySelector" | "SecretKeySelector" | "ConfigMapEnvSource" | "SecretEnvSource", "name") => {
+            SUBDOMAIN
+        }
+        ("ConfigMapKeySelector" | "SecretKeySelector", "key") => DATA_KEY,
+        ("ObjectFieldSelector", "apiVersion") => OneOf(&["v1"]),
+        ("ResourceFieldSelector", "resource") => {
+            Text(is_container_resource, "must be the limit or request of a resource, such as limits.cpu")
+        }
+
+        ("KeyToPath" | "DownwardAPIVolumeFile" | "ServiceAccountTokenProjection", "path") => FILE,
+        ("KeyToPath" | "DownwardAPIVolumeFile", "mode") | (_, "defaultMode") => MODE,
+        ("HostPathVolumeSource", "path") => Text(|path| !has_parent_step(path), "must not contain '..'"),
+        ("HostPathVolumeSource", "type") => OneOf(&[
+            "",
+            "BlockDevice",
+            "CharDevice",
+            "Directory",
+            "DirectoryOrCreate",
+            "File",
+            "FileOrCreate",
+            "Socket",
+        ]),
+        ("PersistentVolumeSpec", "storageClassName") => SUBDOMAIN,
+        ("PersistentVolumeClaimSpec", "storageClassName") => Text(
+            |name| name.is_empty() || names::problem(NameForm::Subdomain, name).is_none(),
+            "must be the name of a StorageClass",
+        ),
+        ("StorageClass", "provisioner") => {
+            Text(|name| names::is_label_key(&name.to_ascii_lowercase()), QUALIFIED)
+        }
+        ("CSIDriverSpec", "fsGroupPolicy") => OneOf(&["File", "None", "ReadWriteOnceWithFSType"]),
+        ("CSIDriverSpec", "volumeLifecycleModes") => OneOf(&["Persistent", "Ephemeral"]),
+        ("CSIDriverSpec", "nodeAllocatableUpdatePeriodSeconds") => AtLeast(10),
+
+        ("DeploymentSpec", "progressDeadlineSeconds") | ("LeaseSpec", "leaseDurationSeconds") => AtLeast(1),
+        ("LeaseSpec", "leaseTransitions") => AtLeast(0),
+        ("JobSpec", "managedBy") | ("IngressClassSpec", "controller") => WITH_DOMAIN,
+        ("PodFailurePolicyOnPodConditionsPattern", "type") => KEY,
+        ("PodFailurePolicyOnPodConditionsPattern", "status") => OneOf(&["True", "False", "Unknown"]),
+        ("CrossVersionObjectReference", "kind" | "name") => Name(NameForm::PathSegment),
+        ("MetricTarget", "type") => OneOf(&["Utilization", "Value", "AverageValue"]),
+        ("MetricTarget", "value" | "averageValue") => AtLeast(1),
+        ("RuntimeClass", "handler") => LABEL,
+
+        ("ServicePort", "name")
+        | ("EndpointAddress" | "Endpoint", "hostname")
+        | ("IngressServiceBackend", "name") => LABEL,
+        ("EndpointPort", "name") => {
+            Text(|name| name.is_empty() || names::is_label(name), "must be a DNS label")
+        }
+        ("EndpointPort", "protocol") => PROTOCOL,
+        ("ServicePort" | "EndpointPort", "appProtocol") | ("ServiceSpec", "loadBalancerClass") => KEY,
+        ("ServiceSpec", "ipFamilyPolicy") => OneOf(&["PreferDualStack", "RequireDualStack", "SingleStack"]),
+        ("EndpointSlice", "addressType") => OneOf(&["FQDN", "IPv4", "IPv6"]),
+        ("EndpointAddress" | "Endpoint", "nodeName")
+        | ("IngressSpec", "ingressClassName")
+        | ("IngressTLS", "secretName") => SUBDOMAIN,
+        ("ServiceBackendPort", "name") => PORT_NAME,
+        _ => return None,
+    })
+}
+
+/// The field at which a combination of fields is wrong, and why. An empty name stands for the whole value.
+pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static str)> {
+    let has = |field: &str| !value[field].is_null() && value[field] != "";
+    let list = |field: &str| value[field].as_array().map_or(&[][..], Vec::as_slice);
+    let repeats = |field: &str, key: &str| {
+        let mut seen = std::collections::BTreeSet::new();
+        list(field)
+            .iter()
+            .filter_map(|item| item[key].as_str().filter(|name| !name.is_empty()))
+            .any(|name| !seen.insert(name))
+    };
+    let count = |fields: &[&str]| fields.iter().filter(|field| has(field)).count();
+    let text = |field: &str| value[field].as_str().unwrap_or("");
+    Some(match type_name {
+        "meta.v1.ObjectMeta"
+            if list("ownerReferences").iter().filter(|owner| owner["controller"] == true).count() > 1 =>
+        {
+            ("ownerReferences", "only one owner can be the controller")
+        }
+        "meta.v1.LabelSelectorRequirement"
+            if text("operator").ends_with("In") == list("values").is_empty() =>
+        {
+            ("values", "must be set for the operators In and NotIn, and only for them")
+        }
+        "core.v1.Toleration" if !has("key") && text("operator") != "Exists" => {
+            ("operator", "must be Exists when `key` is empty")
+        }
+        "core.v1.Toleration" if has("value") && text("operator") == "Exists" => {
+            ("operator", "must not be Exists when `value` is set")
+        }
+        "core.v1.Toleration" if has("tolerationSeconds") && text("effect") != "NoExecute" => {
+            ("effect", "must be NoExecute when `tolerationSeconds` is set")
+        }
+        "core.v1.Container" | "core.v1.ServiceSpec" if repeats("ports", "name") => {
+            ("ports", "must have different names")
+        }
+        "core.v1.PodSecurityContext" if repeats("sysctls", "name") => {
+            ("sysctls", "must have different names")
+        }
+        "core.v1.PodDNSConfig" if list("nameservers").len() > 3 => {
+            ("nameservers", "may have at most 3 items")
+        }
+        "core.v1.SeccompProfile" if has("localhostProfile") != (text("type") == "Localhost") => {
+            ("localhostProfile", "must be set for the type Localhost, and only for it")
+        }
+        "core.v1.EnvFromSource" if count(&["configMapRef", "secretRef"]) != 1 => {
+            ("", "must have either configMapRef or secretRef")
+        }
+        "core.v1.DownwardAPIVolumeFile" if count(&["fieldRef", "resourceFieldRef"]) != 1 => {
+            ("", "must have either fieldRef or resourceFieldRef")
+        }
+        "core.v1.VolumeProjection" if value.as_object().is_some_and(|sources| sources.len() > 1) => {
+            ("", "may have only one source")
+        }
+        "core.v1.VolumeMount" if count(&["subPath", "subPathExpr"]) > 1 => {
+            ("subPathExpr", "cannot be set together with subPath")
+        }
+        "core.v1.EndpointSubset" if list("addresses").is_empty() && list("notReadyAddresses").is_empty() => {
+            ("", "must have addresses or notReadyAddresses")
+        }
+        "core.v1.ConfigMap"
+            if value["binaryData"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .any(|(key, _)| value["data"].get(key).is_some()) =>
+        {
+            ("", "a key cannot be in both data and binaryData")
+        }
+        "apps.v1.DeploymentSpec"
+            if has("progressDeadlineSeconds")
+                && value["progressDeadlineSeconds"].as_i64() <= value["minReadySeconds"].as_i64() =>
+        {
+            ("progressDeadlineSeconds", "must be greater than minReadySeconds")
+        }
+        _ => return None,
+    })
+}

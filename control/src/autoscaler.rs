@@ -19,11 +19,18 @@ const MEMORY_MS: u64 = 3_600_000;
 const DEFAULT_TOLERANCE: f64 = 0.1;
 
 /// The kind of an autoscaler's target, if it can be scaled.
-pub fn target_kind(autoscaler: &Object) -> Option<&'static Kind> {
+pub fn target_kind(
+    autoscaler: &Object,
+    custom: impl Iterator<Item = &'static Kind>,
+) -> Option<&'static Kind> {
     let target = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref();
     let group = target.api_version().split('/').next().unwrap_or("");
-    let is_named = |kind: &Kind| kind.kind == target.kind() && (group.is_empty() || group == kind.group);
-    KINDS.iter().find(|kind| is_named(kind) && kind.subresources.contains(&"scale"))
+    let is_in_group = |kind: &Kind| ["", kind.group, kind.api_version().as_str()].contains(&group);
+    let is_named = |kind: &Kind| kind.kind == target.kind() && is_in_group(kind);
+    KINDS
+        .iter()
+        .chain(custom.filter(|kind| kind.namespaced && kind.group == group))
+        .find(|kind| is_named(kind) && kind.subresources.contains(&"scale"))
 }
 
 /// What one autoscaler remembers. A new leader starts without it.
@@ -66,7 +73,7 @@ impl Autoscaler {
         let current = workload.map_or(0, |workload| Workload::of(workload).spec().replicas());
         let (mut desired, mut reason, mut metrics) = (current, String::new(), Vec::new());
         if workload.is_none() {
-            let why = "the target must be an existing Deployment, StatefulSet or ReplicaSet";
+            let why = "the target must exist and have a scale subresource with a selector, like a Deployment";
             set("AbleToScale", false, "FailedGetScale", why);
         } else if max < min {
             // Earlier releases stored such autoscalers.

@@ -1,30 +1,20 @@
 //! The API rules of CustomResourceDefinitions. A definition is established by the write that creates it, unless its names are taken.
 
 use api::definitions::{self, CERT_MANAGER, status, summary};
-use api::errors::ApiError;
 use api::typed::CustomResourceDefinition;
 use api::{Object, duration, keys};
-use raft_store::{View, version};
+use raft_store::View;
 
 use crate::clock;
-use crate::store::TransactionBuilder;
 
 pub fn prepare(definition: &mut Object) {
     CustomResourceDefinition::edit(definition).status().remove();
 }
 
-pub fn establish(
-    old: Option<&Object>,
-    new: &mut Object,
-    view: &View,
-) -> Result<TransactionBuilder, ApiError> {
-    if view.version() < version::EXTENSIONS {
-        let why = "custom resources need skein 0.2.0 or later on every node: finish the upgrade first";
-        return Err(ApiError::Forbidden(why.into()));
-    }
+pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
     // A write to the status, which may remove stored versions, is taken as it is.
     if old.is_some_and(|old| old.generation() == new.generation()) {
-        return Ok(TransactionBuilder::new());
+        return;
     }
     status::record_storage_version(new);
     let (prefix, suffix) =
@@ -35,7 +25,6 @@ pub fn establish(
     let group: Vec<&Object> =
         others.iter().filter(|other| other.text("/spec/group") == new.text("/spec/group")).collect();
     status::accept_names(new, &group, &duration::rfc3339(clock::wall()));
-    Ok(TransactionBuilder::new())
 }
 
 pub fn warnings(definition: &Object, view: &View) -> Vec<String> {

@@ -11,9 +11,9 @@ use api::document::Document;
 use api::errors::{ApiError, Cause};
 use api::kinds::Kind;
 use api::typed::{CustomResourceDefinition, CustomResourceDefinitionVersion};
-use api::{Object, defaults, tables, validate};
+use api::{Object, canonical, defaults, tables, validate};
 use jiff::Timestamp;
-use raft_store::View;
+use raft_store::{View, version};
 use serde_json::{Value, json};
 
 use super::catalog::{self, Definition, Version, Versions};
@@ -24,6 +24,8 @@ use crate::store::{Store, TransactionBuilder};
 #[derive(Clone)]
 pub struct Model {
     pub kind: &'static Kind,
+    /// Whether nodes of an earlier release may remain, which expect objects in the form that it stored.
+    pub is_legacy: bool,
     custom: Option<Custom>,
 }
 
@@ -39,7 +41,10 @@ impl Objects {
     /// The model by this node's current state. Fails if the kind is no longer served.
     pub async fn model(&self, kind: &'static Kind) -> Result<Model, ApiError> {
         if !kind.is_custom() {
-            return Ok(Model::builtin(kind));
+            return Ok(Model {
+                is_legacy: self.store.view().version() < version::EXTENSIONS,
+                ..Model::builtin(kind)
+            });
         }
         let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
         let is_served = |found: &Arc<Definition>| {
@@ -47,13 +52,17 @@ impl Objects {
         };
         let definition = definition.filter(is_served).ok_or(ApiError::NoSuchPath)?;
         let versions = definition.versions().await?;
-        Ok(Model { kind, custom: Some(Custom { definition, versions, store: self.store.clone() }) })
+        Ok(Model {
+            kind,
+            is_legacy: false,
+            custom: Some(Custom { definition, versions, store: self.store.clone() }),
+        })
     }
 }
 
 impl Model {
     pub fn builtin(kind: &'static Kind) -> Model {
-        Model { kind, custom: None }
+        Model { kind, is_legacy: false, custom: None }
     }
 
     fn version(&self) -> Option<&Version> {
@@ -88,14 +97,25 @@ impl Model {
     pub fn default(&self, object: &mut Object) {
         match self.version() {
             Some(version) => version.schema.default(&mut object.0),
-            None => defaults::apply(self.kind.type_name, &mut object.0),
+            None if self.is_legacy => defaults::apply_legacy(self.kind.type_name, &mut object.0),
+            None => canonical::apply(self.kind.type_name, &mut object.0),
+        }
+    }
+
+    /// Like `default`, for an object that replaces `old`. A mere change of spelling is undone.
+    pub fn default_update(&self, old: &Object, new: &mut Object) {
+        match self.is_legacy || self.custom.is_some() {
+            true => self.default(new),
+            false => canonical::apply_to_update(self.kind.type_name, &old.0, &mut new.0),
         }
     }
 
     /// Whether a change increments `metadata.generation`.
     pub fn is_new_generation(&self, old: &Object, new: &Object) -> bool {
         if self.custom.is_none() {
-            return old.0.get("spec") != new.0.get("spec");
+            return ["spec", "template", "endpoints", "ports"]
+                .iter()
+                .any(|part| old.0.get(part) != new.0.get(part));
         }
         let fields =
             [old, new].into_iter().filter_map(|object| object.0.as_object()).flat_map(|map| map.keys());
@@ -205,7 +225,7 @@ impl Model {
         let cells = self
             .version()
             .map_or_else(|| (self.kind.cells)(object, now), |version| version.columns.cells(object, now));
-        tables::row(cells, object, include)
+        tables::row(self.kind, cells, object, include)
     }
 }
 
@@ -226,11 +246,11 @@ pub(crate) fn decoded(
 
 fn decode_with(
     kind: &Kind,
-    document: Document,
+    mut document: Document,
     validation: FieldValidation,
     decode: impl FnOnce(&mut Object) -> Decoded,
 ) -> Result<(Object, Vec<String>), ApiError> {
-    let Document { value: mut body, repeated } = document;
+    let mut body = document.value.take();
     if !body.is_object() {
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
@@ -252,9 +272,7 @@ fn decode_with(
     if !found.mistyped.is_empty() {
         return Err(ApiError::BadRequest(format!("{}: {}", subject(), found.mistyped.join(", "))));
     }
-    let mut problems: Vec<String> =
-        repeated.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
-    problems.extend(found.unknown_messages());
+    let problems = document.field_problems(&found.unknown);
     match validation {
         FieldValidation::Strict if !problems.is_empty() => Err(ApiError::BadRequest(format!(
             "{}: strict decoding error: {}",

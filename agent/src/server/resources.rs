@@ -331,7 +331,8 @@ async fn delete_collection(
         }
     }
     let model = reading.model();
-    let items: Vec<Value> = selected.into_iter().map(|object| list::item(model.kind, object)).collect();
+    let item = |object| list::item(model.kind, api::older::in_version_of(model.kind, object));
+    let items: Vec<Value> = selected.into_iter().map(item).collect();
     Ok(http::json(
         200,
         &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reading.metadata()?, "items": items}),

@@ -1,6 +1,7 @@
 //! The rows of the table of kinds, by API group, core group first.
 
 mod definitions;
+mod legacy;
 mod metrics;
 mod reviews;
 mod skein;
@@ -8,6 +9,7 @@ mod skein;
 use super::Kind;
 use crate::names::NameForm;
 use crate::{tables, validate};
+pub use legacy::OLDER;
 pub use metrics::METRICS;
 pub use reviews::{REVIEWS, TOKEN_REQUEST};
 
@@ -33,19 +35,8 @@ pub(super) const BASE: Kind = Kind {
     validate_update: validate::nothing_changed,
 };
 
-/// Older API versions, for clients that still use them. Objects are stored in the newer version.
-pub static OLDER: [Kind; 1] = [Kind {
-    group: "autoscaling",
-    kind: "HorizontalPodAutoscaler",
-    plural: "horizontalpodautoscalers",
-    singular: "horizontalpodautoscaler",
-    verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
-    type_name: "autoscaling.v1.HorizontalPodAutoscaler",
-    ..BASE
-}];
-
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 42] = [
+pub static KINDS: [Kind; 45] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -247,6 +238,8 @@ pub static KINDS: [Kind; 42] = [
         cells: tables::rest::role,
         ..BASE
     },
+    legacy::REPLICATION_CONTROLLER,
+    legacy::POD_TEMPLATE,
     Kind {
         group: "apps",
         kind: "Deployment",
@@ -378,6 +371,20 @@ pub static KINDS: [Kind; 42] = [
         cells: tables::storage::class,
         validate: validate::volume::check_class,
         validate_update: validate::volume::check_class_update,
+        ..BASE
+    },
+    Kind {
+        group: "storage.k8s.io",
+        kind: "CSIDriver",
+        plural: "csidrivers",
+        singular: "csidriver",
+        namespaced: false,
+        type_name: "storage.v1.CSIDriver",
+        counts_generation: true,
+        idle: true,
+        columns: tables::CSI_DRIVER,
+        cells: tables::storage::csi_driver,
+        validate_update: validate::volume::check_driver_update,
         ..BASE
     },
     Kind {

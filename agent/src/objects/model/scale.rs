@@ -33,7 +33,7 @@ impl Model {
             .collect();
         let selector = match &self.custom {
             Some(_) => selector.as_str().unwrap_or("").into(),
-            None => LabelSelector::from_object(selector).map(|found| found.to_string()).unwrap_or_default(),
+            None => LabelSelector::of_workload(object).map(|found| found.to_string()).unwrap_or_default(),
         };
         let mut scale = json!({
             "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,

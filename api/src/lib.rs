@@ -5,10 +5,12 @@
 
 pub mod annotations;
 pub mod balancer;
+pub mod canonical;
 pub mod containers;
 pub mod cron;
 pub mod decode;
 pub mod defaults;
+pub mod definitions;
 pub mod discovery;
 pub mod document;
 pub mod duration;
@@ -17,6 +19,7 @@ pub mod first_status;
 pub mod idle;
 pub mod indexes;
 pub mod ingress;
+pub mod jsonpath;
 pub mod keys;
 pub mod kinds;
 pub mod manifest;

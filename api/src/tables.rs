@@ -22,6 +22,10 @@ const fn number(name: &'static str) -> Column {
     Column { name, format: "", kind: "integer", wide: false }
 }
 
+const fn flag(name: &'static str) -> Column {
+    Column { name, format: "", kind: "boolean", wide: false }
+}
+
 const fn wide(name: &'static str) -> Column {
     Column { name, format: "", kind: "string", wide: true }
 }
@@ -95,6 +99,7 @@ pub const REPLICA_SET: &[Column] = &[
     wide("Images"),
     wide("Selector"),
 ];
+pub const POD_TEMPLATE: &[Column] = &[NAME, column("Containers"), column("Images"), column("Pod Labels")];
 pub const JOB: &[Column] = &[
     NAME,
     column("Status"),
@@ -141,6 +146,16 @@ pub const STORAGE_CLASS: &[Column] = &[
     column("AllowVolumeExpansion"),
     AGE,
 ];
+pub const CSI_DRIVER: &[Column] = &[
+    NAME,
+    flag("AttachRequired"),
+    flag("PodInfoOnMount"),
+    flag("StorageCapacity"),
+    column("TokenRequests"),
+    flag("RequiresRepublish"),
+    column("Modes"),
+    AGE,
+];
 pub const STATEFUL_SET: &[Column] = &[NAME, column("Ready"), AGE, wide("Containers"), wide("Images")];
 pub const DAEMON_SET: &[Column] = &[
     NAME,
@@ -160,7 +175,7 @@ pub const CRON_JOB: &[Column] = &[
     NAME,
     column("Schedule"),
     column("Timezone"),
-    Column { name: "Suspend", format: "", kind: "boolean", wide: false },
+    flag("Suspend"),
     number("Active"),
     column("Last Schedule"),
     AGE,
@@ -189,13 +204,8 @@ pub const NETWORK_POLICY: &[Column] = &[NAME, column("Pod-Selector"), AGE];
 pub const ROLE: &[Column] = &[NAME, Column { name: "Created At", format: "", kind: "date", wide: false }];
 pub const ROLE_BINDING: &[Column] =
     &[NAME, column("Role"), AGE, wide("Users"), wide("Groups"), wide("ServiceAccounts")];
-pub const PRIORITY_CLASS: &[Column] = &[
-    NAME,
-    number("Value"),
-    Column { name: "Global-Default", format: "", kind: "boolean", wide: false },
-    AGE,
-    column("PreemptionPolicy"),
-];
+pub const PRIORITY_CLASS: &[Column] =
+    &[NAME, number("Value"), flag("Global-Default"), AGE, column("PreemptionPolicy")];
 pub const LEASE: &[Column] = &[NAME, column("Holder"), AGE];
 pub const IMAGE: &[Column] =
     &[NAME, column("Reference"), column("Digest"), column("Size"), number("Holders"), AGE, wide("Hosts")];
@@ -225,20 +235,19 @@ pub enum Include {
 }
 
 /// A row of the table.
-pub fn row(kind: &Kind, object: &Object, now: Timestamp, include: Include) -> Value {
+pub fn row(kind: &Kind, cells: Vec<Value>, object: &Object, include: Include) -> Value {
     let carried = match include {
         Include::None => Value::Null,
         Include::Metadata => json!({
             "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.0["metadata"],
         }),
-        Include::Object => object.0.clone(),
+        Include::Object => crate::older::in_version_of(kind, object.clone()).0,
     };
-    json!({"cells": (kind.cells)(object, now), "object": carried})
+    json!({"cells": cells, "object": carried})
 }
 
 /// A whole table.
-pub fn table(kind: &Kind, rows: Vec<Value>, metadata: Value, with_definitions: bool) -> Value {
-    let definitions = if with_definitions { definitions(kind) } else { json!([]) };
+pub fn table(definitions: Value, rows: Vec<Value>, metadata: Value) -> Value {
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata, "columnDefinitions": definitions, "rows": rows})
 }
 
@@ -342,19 +351,27 @@ pub fn config_map(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![json!(object.name()), json!(count("data") + count("binaryData")), created(object, now)]
 }
 
+/// Events that were written through events.k8s.io have other fields for their times, count and source.
 pub fn event(object: &Object, now: Timestamp) -> Vec<Value> {
-    let seen = |field: &str| json!(age(object.0.get(field).and_then(Value::as_str), now));
-    let kind = object.text("/involvedObject/kind").to_lowercase();
+    let first_set =
+        |pointers: &[&str]| pointers.iter().map(|at| object.text(at)).find(|text| !text.is_empty());
+    let seen = |pointers: &[&str]| json!(age(first_set(pointers), now));
+    let mut target = object.text("/involvedObject/kind").to_lowercase();
+    if let Some(name) = first_set(&["/involvedObject/name"]) {
+        target = format!("{target}/{name}");
+    }
+    let component = first_set(&["/source/component", "/reportingComponent"]).unwrap_or("");
+    let instance = first_set(&["/source/host", "/reportingInstance"]);
     vec![
-        seen("lastTimestamp"),
+        seen(&["/series/lastObservedTime", "/lastTimestamp", "/firstTimestamp", "/eventTime"]),
         json!(object.text("/type")),
         json!(object.text("/reason")),
-        json!(format!("{kind}/{}", object.text("/involvedObject/name"))),
+        json!(target),
         json!(object.text("/involvedObject/fieldPath")),
-        json!(object.text("/source/component")),
+        json!(instance.map_or(component.into(), |instance| format!("{component}, {instance}"))),
         json!(object.text("/message").trim_end()),
-        seen("firstTimestamp"),
-        json!(object.int("/count").to_string()),
+        seen(&["/firstTimestamp", "/eventTime"]),
+        json!(object.int("/series/count").max(object.int("/count")).max(1).to_string()),
         json!(object.name()),
     ]
 }

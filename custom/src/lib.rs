@@ -2,5 +2,8 @@
 //!
 //! The crate does no I/O.
 
+pub mod columns;
+pub mod conversion;
+pub mod definition;
 mod rules;
 pub mod schema;

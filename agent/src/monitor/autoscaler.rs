@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::errors::ApiError;
 use api::selector::LabelSelector;
 use api::typed::{HorizontalPodAutoscaler, Pod, Workload};
-use api::{Object, keys};
+use api::{Kind, Object, keys};
 use control::autoscaler::{Autoscaler, Measured, target_kind};
 use raft_store::{View, version};
 use serde_json::json;
@@ -19,8 +19,9 @@ use crate::objects::{Objects, Part, Target, WriteOptions};
 use crate::store::{decode_object, shared_object};
 
 const INTERVAL: Duration = Duration::from_secs(15);
+const CONVERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn all(view: &View, kind: &api::Kind, namespace: Option<&str>) -> Vec<Object> {
+fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Object> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None)
         .filter_map(|entry| decode_object(entry).ok())
         .collect()
@@ -52,19 +53,30 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
     }
 }
 
-/// The workload that an autoscaler names, and its pods.
-fn workload(view: &View, autoscaler: &Object) -> Option<(Object, Vec<Object>)> {
+/// The `Scale` of the workload that an autoscaler names, its kind and its pods.
+async fn workload(
+    objects: &Objects,
+    view: &View,
+    autoscaler: &Object,
+) -> Option<(Object, &'static Kind, Vec<Object>)> {
+    let custom =
+        std::iter::once(()).flat_map(|()| objects.catalog.all(view)).flat_map(|found| found.kinds.clone());
+    let model = objects.model(target_kind(autoscaler, custom)?).await.ok()?;
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
-    let key = keys::object(target_kind(autoscaler)?, autoscaler.namespace(), name);
-    let workload = decode_object(view.get(key.as_bytes())?).ok()?;
-    let selector = LabelSelector::from_object(Workload::of(&workload).spec().selector().json()).ok()?;
+    let stored =
+        decode_object(view.get(keys::object(model.kind, autoscaler.namespace(), name).as_bytes())?).ok()?;
+    // A conversion webhook may be down, which must not hold up the other autoscalers for long.
+    let workload = tokio::time::timeout(CONVERSION_TIMEOUT, model.present(stored)).await.ok()?.ok()?;
+    let scale = Object(model.scale_of(&workload));
+    let selector =
+        LabelSelector::parse(scale.text("/status/selector")).ok().filter(|found| !found.is_empty())?;
     let prefix = keys::prefix(Pod::KIND, Some(autoscaler.namespace()));
     let pods = view
         .prefix(prefix.as_bytes(), None)
         .filter_map(shared_object)
         .filter(|pod| selector.matches(pod.labels()));
     let pods = pods.map(|pod| Object::clone(&pod)).collect();
-    Some((workload, pods))
+    Some((scale, model.kind, pods))
 }
 
 fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measured<'a> {
@@ -84,26 +96,26 @@ fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measure
 async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BTreeMap<String, Autoscaler>) {
     let mut work = Vec::new();
     for autoscaler in all(view, HorizontalPodAutoscaler::KIND, None) {
-        work.push((workload(view, &autoscaler), autoscaler));
+        work.push((workload(objects, view, &autoscaler).await, autoscaler));
         tokio::task::yield_now().await;
     }
-    let pods = work.iter().filter_map(|(found, _)| found.as_ref()).flat_map(|(_, pods)| pods);
+    let pods = work.iter().filter_map(|(found, _)| found.as_ref()).flat_map(|(.., pods)| pods);
     let nodes: Vec<String> = pods.map(|pod| Pod::of(pod).spec().node_name().to_string()).collect();
     let nodes = monitor.usage_of(nodes).await;
     for (found, autoscaler) in &work {
         let state = states.entry(autoscaler.uid().into()).or_default();
         let pods: Vec<Measured> =
-            found.iter().flat_map(|(_, pods)| pods).map(|pod| measured(pod, &nodes)).collect();
+            found.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
         let (workload, now) = (
-            found.as_ref().map(|(workload, _)| workload),
+            found.as_ref().map(|(workload, ..)| workload),
             control::Now { millis: clock::millis(), wall: clock::wall() },
         );
         let decision = state.decide(autoscaler, workload, &pods, now);
         if let Some((replicas, reason)) = &decision.scale
-            && let Some(workload) = workload
+            && let Some((workload, scaled_kind, _)) = found
         {
             let kind = HorizontalPodAutoscaler::KIND;
-            if let Err(error) = scale(objects, autoscaler, workload, *replicas).await {
+            if let Err(error) = scale(objects, scaled_kind, workload, *replicas).await {
                 Report::warning(kind, autoscaler, "FailedRescale", &error.to_string())
                     .send_later(&monitor.cluster);
                 continue;
@@ -119,28 +131,29 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
                 name: autoscaler.name(),
             };
             let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
+            let mut updated = decision.updated.without_resource_version();
+            // They may have changed since the autoscaler was read.
+            updated.edit_meta().annotations().remove();
             // The next pass repeats a failed write.
-            let _ = objects
-                .change(target, options, |_| Ok(decision.updated.clone().without_resource_version()))
-                .await;
+            let _ = objects.change(target, options, |_| Ok(updated.clone())).await;
         }
     }
 }
 
 async fn scale(
     objects: &Objects,
-    autoscaler: &Object,
+    kind: &'static Kind,
     seen: &Object,
     replicas: i64,
 ) -> Result<Object, ApiError> {
-    let kind = target_kind(autoscaler).ok_or(ApiError::NoSuchPath)?;
+    let model = objects.model(kind).await?;
     let target = Target { kind, namespace: seen.namespace(), name: seen.name() };
     let scaled = |current: &Object| {
-        if Workload::of(current).spec().replicas() != Workload::of(seen).spec().replicas() {
+        if model.scale_of(current)["spec"] != seen.0["spec"] {
             return Err(ApiError::Unavailable("the workload was scaled by someone else meanwhile".into()));
         }
         let mut new = current.clone().without_resource_version();
-        new.set(&["spec", "replicas"], json!(replicas));
+        new.set(&model.replicas_path(), json!(replicas));
         Ok(new)
     };
     objects.change(target, WriteOptions::default(), scaled).await

@@ -8,11 +8,11 @@ use api::ingress::proxies;
 use api::kinds::{GroupKind, Kind};
 use api::{Object, defaults, duration, typed};
 use jiff::Timestamp;
-use raft_store::View;
+use raft_store::{View, version};
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::{holds, namespace, network, pod, priority, secret, service};
+use super::{definition, holds, namespace, network, pod, priority, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -37,6 +37,8 @@ pub struct Rules {
     pub is_deletable: fn(&str) -> bool,
     /// The objects that use it, which must be deleted first.
     pub users: fn(&Object, &View) -> Vec<String>,
+    /// The propagation policy of a deletion that names none.
+    pub propagation: &'static str,
     /// Its grace period, in seconds.
     pub grace: fn(&Object, &DeleteOptions) -> i64,
     /// Updates an object that is terminating.
@@ -54,14 +56,27 @@ const BASE: Rules = Rules {
     allocations: |_| Vec::new(),
     is_deletable: |_| true,
     users: |_, _| Vec::new(),
+    propagation: "Background",
     grace: |_, _| 0,
     on_terminating: |_, _, _| {},
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 20] = [
+static RULES: [Rules; 24] = [
+    Rules {
+        kind: typed::CustomResourceDefinition::ID,
+        prepare: definition::prepare,
+        allocate: |old, new, view, random| {
+            after_upgrade(old, new, view, random).inspect(|_| definition::establish(old, new, view))
+        },
+        warnings: |object, _, view| definition::warnings(object, view),
+        on_terminating: |object, _, now| api::definitions::mark_terminating(object, &duration::rfc3339(now)),
+        outlives_finalizers: |_| true,
+        ..BASE
+    },
     Rules {
         kind: typed::Ingress::ID,
+        prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
         warnings: |object, namespace, view| {
             [ingress::Routes::faults_of(object.clone()), network::shared_hosts(object, namespace, view)]
                 .concat()
@@ -93,6 +108,7 @@ static RULES: [Rules; 20] = [
     Rules {
         kind: typed::Namespace::ID,
         prepare: namespace::prepare,
+        preserve: namespace::preserve,
         warnings: |object, _, _| proxies::namespace_warnings(object),
         is_deletable: |name| !namespace::DEFAULTS.contains(&name),
         on_terminating: |object, _, _| object.set(&["status", "phase"], json!("Terminating")),
@@ -142,13 +158,30 @@ static RULES: [Rules; 20] = [
         ..BASE
     },
     Rules {
+        kind: typed::ReplicationController::ID,
+        prepare: |object| object.0["status"] = json!({"replicas": 0}),
+        allocate: after_upgrade,
+        propagation: "Orphan",
+        ..BASE
+    },
+    Rules { kind: typed::PodTemplate::ID, allocate: after_upgrade, ..BASE },
+    Rules { kind: typed::CSIDriver::ID, allocate: after_upgrade, ..BASE },
+    Rules {
         kind: typed::StatefulSet::ID,
         prepare: |object| object.0["status"] = json!({"availableReplicas": 0, "replicas": 0}),
         ..BASE
     },
     Rules { kind: typed::DaemonSet::ID, prepare: daemon_set, ..BASE },
-    Rules { kind: typed::PersistentVolumeClaim::ID, prepare: pending, ..BASE },
-    Rules { kind: typed::PersistentVolume::ID, prepare: pending, ..BASE },
+    Rules {
+        kind: typed::PersistentVolumeClaim::ID,
+        prepare: |claim| pending(claim, "kubernetes.io/pvc-protection"),
+        ..BASE
+    },
+    Rules {
+        kind: typed::PersistentVolume::ID,
+        prepare: |volume| pending(volume, "kubernetes.io/pv-protection"),
+        ..BASE
+    },
     Rules { kind: typed::StorageClass::ID, is_deletable: |name| name != control::LOCAL_PATH, ..BASE },
     Rules {
         kind: typed::Job::ID,
@@ -174,6 +207,32 @@ static RULES: [Rules; 20] = [
     BASE,
 ];
 
+/// A write to the status of a built-in kind also sets the annotations, unless the request has none at all.
+pub fn take_annotations(kind: &Kind, old: &Object, requested: &Object, new: &mut Object) {
+    let annotations = requested.meta().annotations();
+    if annotations.exists()
+        && annotations.json() != old.meta().annotations().json()
+        && api::KINDS.contains(kind)
+    {
+        new.edit_meta().annotations().set_or_omit(annotations);
+        (Rules::of(kind).preserve)(old, new);
+    }
+}
+
+/// For kinds that earlier releases do not know: their leaders would neither act on the objects nor delete them.
+fn after_upgrade(
+    _: Option<&Object>,
+    new: &mut Object,
+    view: &View,
+    _: &dyn Fn() -> u64,
+) -> Result<TransactionBuilder, ApiError> {
+    if view.version() >= version::EXTENSIONS {
+        return Ok(TransactionBuilder::new());
+    }
+    let why = "requires all nodes to be upgraded: 'skein cluster status' shows which are not";
+    Err(ApiError::Unavailable(format!("a {} {why}", new.kind())))
+}
+
 fn disruption_budget(object: &mut Object) {
     let counts = ["currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods"];
     object.0["status"] = counts.iter().map(|count| ((*count).to_string(), json!(0))).collect();
@@ -193,7 +252,11 @@ fn daemon_set(object: &mut Object) {
     object.0["status"] = counts.iter().map(|count| ((*count).to_string(), json!(0))).collect();
 }
 
-fn pending(object: &mut Object) {
+/// The finalizer keeps a claim or volume while it is in use.
+fn pending(object: &mut Object, finalizer: &str) {
+    if !object.finalizers().contains(&finalizer) {
+        object.edit_meta().finalizers().push(finalizer);
+    }
     object.0["status"] = json!({"phase": "Pending"});
 }
 

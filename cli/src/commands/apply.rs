@@ -81,7 +81,11 @@ fn patch(kind: &Kind, last: &Value, plain: &Value) -> Value {
 }
 
 fn patch_media_type(kind: &Kind) -> &'static str {
-    if discovery::may_be_custom(kind) { "application/merge-patch+json" } else { "application/strategic-merge-patch+json" }
+    if discovery::may_be_custom(kind) {
+        "application/merge-patch+json"
+    } else {
+        "application/strategic-merge-patch+json"
+    }
 }
 
 /// The value of the last-applied annotation. A definition that is too large for it is recorded without its versions,

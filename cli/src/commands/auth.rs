@@ -64,7 +64,8 @@ impl Auth {
             }
             Auth::CanI(question) => {
                 let status =
-                    review(client, "authorization", "SelfSubjectAccessReview", question.spec(client).await?).await?;
+                    review(client, "authorization", "SelfSubjectAccessReview", question.spec(client).await?)
+                        .await?;
                 let is_allowed = status["allowed"] == true;
                 match status["reason"].as_str() {
                     _ if question.quiet => {}

@@ -159,7 +159,10 @@ impl Patch {
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
             let format = match self.form {
                 Some(Form::Strategic) if kind.is_custom() => {
-                    let why = format!("{} have no strategic merge patch: use --type merge or json", kind.resource());
+                    let why = format!(
+                        "{} have no strategic merge patch: use --type merge or json",
+                        kind.resource()
+                    );
                     return Err(CommandError::Usage(why));
                 }
                 None if discovery::may_be_custom(kind) => "merge-patch",

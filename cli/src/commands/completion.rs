@@ -181,7 +181,9 @@ impl PartialLine {
         match (meaning, before_slash, self.first.as_deref().filter(is_kind)) {
             (Candidates::Fields, ..) => {
                 let fields = begun.rsplit_once('.').map(|(path, _)| self.fields(path));
-                fields.filter(|fields| fields.iter().any(|field| field.starts_with(begun))).unwrap_or_else(|| self.kinds())
+                fields
+                    .filter(|fields| fields.iter().any(|field| field.starts_with(begun)))
+                    .unwrap_or_else(|| self.kinds())
             }
             (_, Some(word), _) => self.names(&[word]).iter().map(|name| format!("{word}/{name}")).collect(),
             (_, _, Some(word)) => self.names(&[word]),
@@ -195,7 +197,9 @@ impl PartialLine {
     }
 
     fn discovered(&self) -> &Discovered {
-        self.discovered.get_or_init(|| Discovered::parse(&self.get(discovery::PATH, discovery::ACCEPT).unwrap_or_default()))
+        self.discovered.get_or_init(|| {
+            Discovered::parse(&self.get(discovery::PATH, discovery::ACCEPT).unwrap_or_default())
+        })
     }
 
     fn kind(&self, word: &str) -> Option<&'static Kind> {
@@ -228,7 +232,8 @@ impl PartialLine {
     }
 
     fn get(&self, path: &str, accept: &str) -> Option<Value> {
-        let request = client::build(Method::GET, path).header("accept", accept).body(client::full("")).ok()?;
+        let request =
+            client::build(Method::GET, path).header("accept", accept).body(client::full("")).ok()?;
         let body = async { self.client.send(request).await.ok()?.into_body().collect().await.ok() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let body = runtime.block_on(async { tokio::time::timeout(TIMEOUT, body).await }).ok()??;

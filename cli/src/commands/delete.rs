@@ -61,7 +61,9 @@ impl Delete {
         let mut all = true;
         let mut targets = Vec::new();
         if let Some(flag) = self.selector_flag().filter(|_| self.files.are_named()) {
-            return Err(CommandError::Usage(format!("{flag} cannot be combined with -f: specify a kind instead")));
+            return Err(CommandError::Usage(format!(
+                "{flag} cannot be combined with -f: specify a kind instead"
+            )));
         }
         self.all |= self.selector_flag().is_some() && !self.words.is_empty();
         let more = self.more_files()?;
@@ -156,7 +158,7 @@ impl Delete {
             let separator = if self.selector.is_some() { '&' } else { '?' };
             path = format!("{path}{separator}fieldSelector={}", escape(selector));
         }
-        let list = client.get(&path).await?;
+        let list = resources::list_if_served(client, &path).await?;
         let items = list["items"].as_array().into_iter().flatten();
         let target = |item: &serde_json::Value| {
             let name = item["metadata"]["name"].as_str().unwrap_or("").to_string();
@@ -166,7 +168,7 @@ impl Delete {
     }
 
     async fn delete(&self, client: &Client, target: &Target) -> Result<(), ClientError> {
-        let mut options = json!({});
+        let mut options = json!({"propagationPolicy": "Background"});
         if let Some(seconds) = self.grace_period.or(self.force.then_some(0)) {
             options["gracePeriodSeconds"] = json!(seconds);
         }

@@ -64,12 +64,16 @@ impl Discovered {
         let word = word.to_lowercase();
         let (name, suffix) = word.split_once('.').unwrap_or((&word, ""));
         let is_placed = |kind: &&Kind| {
-            suffix.is_empty() || suffix == kind.group || suffix.split_once('.') == Some((kind.version, kind.group))
+            suffix.is_empty()
+                || suffix == kind.group
+                || suffix.split_once('.') == Some((kind.version, kind.group))
         };
         let with = |is_named: &dyn Fn(&Kind) -> bool| {
             preferred(self.0.iter().copied().filter(is_placed).filter(|kind| is_named(kind)))
         };
-        let named = with(&|kind| [kind.plural, kind.singular].contains(&name) || kind.kind.eq_ignore_ascii_case(name));
+        let named = with(&|kind| {
+            [kind.plural, kind.singular].contains(&name) || kind.kind.eq_ignore_ascii_case(name)
+        });
         if named.is_empty() { with(&|kind| kind.short_names.contains(&name)) } else { named }
     }
 
@@ -131,9 +135,20 @@ pub mod tests {
     /// Widgets in two versions, and a namesake of Service.
     pub fn sample() -> Discovered {
         let kind = |version: &str, kind: &str, short: &str| {
-            let (singular, short_names, categories) = (kind.to_lowercase(), vec![short.into()], vec!["toys".into()]);
+            let (singular, short_names, categories) =
+                (kind.to_lowercase(), vec![short.into()], vec!["toys".into()]);
             let (group, version, plural) = ("a.test".into(), version.into(), format!("{singular}s"));
-            Names { group, version, kind: kind.into(), plural, singular, short_names, categories, ..Names::default() }.intern()
+            Names {
+                group,
+                version,
+                kind: kind.into(),
+                plural,
+                singular,
+                short_names,
+                categories,
+                ..Names::default()
+            }
+            .intern()
         };
         let custom = [kind("v1", "Widget", "wd"), kind("v2", "Widget", "wd"), kind("v1", "Service", "ksvc")];
         Discovered::parse(&Discovery::with(custom).aggregated(false))
@@ -149,7 +164,8 @@ pub mod tests {
         assert_eq!(path("widgets.v1.a.test"), "/apis/a.test/v1/widgets");
         assert_eq!([path("services"), path("ksvc")], ["/api/v1/services", "/apis/a.test/v1/services"]);
         assert_eq!([path("deployments.v1.apps"), path("widgets.b.test")], ["/apis/apps/v1/deployments", ""]);
-        let toys: Vec<String> = discovered.category("toys").iter().map(|kind| discovered.word_for(kind)).collect();
+        let toys: Vec<String> =
+            discovered.category("toys").iter().map(|kind| discovered.word_for(kind)).collect();
         assert_eq!(toys, ["widgets", "services.a.test"]);
     }
 }

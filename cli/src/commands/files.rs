@@ -63,12 +63,7 @@ impl Files {
     }
 
     /// All objects of these files and of `more`, in order, but definitions first. None are returned if a file cannot be read.
-    pub fn objects(
-        &self,
-        more: &[PathBuf],
-        verb: &str,
-        scope: &Scope,
-    ) -> Result<Vec<Found>, CommandError> {
+    pub fn objects(&self, more: &[PathBuf], verb: &str, scope: &Scope) -> Result<Vec<Found>, CommandError> {
         if let Some(directory) = &self.kustomization {
             let directory = directory.display();
             let text =
@@ -81,7 +76,9 @@ impl Files {
                 found.extend(parse(&name, &bytes, scope));
             }
         }
-        found.sort_by_key(|one| !one.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND));
+        found.sort_by_key(|one| {
+            !one.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
+        });
         if found.is_empty() {
             Err(CommandError::Input("the files contain no objects".into()))
         } else {
@@ -134,7 +131,9 @@ impl Files {
 pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Found> {
     let objects = api::manifest::parse(bytes).into_iter().map(|manifest| match manifest {
         Ok(manifest) => object(name, manifest, scope, None),
-        Err(error) => Err(ManifestError { source_name: name.into(), message: error.to_string(), unknown_kind: None }),
+        Err(error) => {
+            Err(ManifestError { source_name: name.into(), message: error.to_string(), unknown_kind: None })
+        }
     });
     objects.collect()
 }
@@ -166,7 +165,8 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
         return Err(unknown_kind(file, manifest, similar));
     };
     let Manifest { place, value, repeated } = manifest;
-    let refused = |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
+    let refused =
+        |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
     let text = |pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
     let name = text("/metadata/name");
     let namespace = match text("/metadata/namespace") {
@@ -187,11 +187,15 @@ fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> Manif
     let (version, word, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
     let advice = match similar {
         Some(kind) => format!("use kind: {} with apiVersion: {}", kind.kind, kind.api_version()),
-        None => "this cluster does not support that kind; if it is a custom kind, install its definition".into(),
+        None => {
+            "this cluster does not support that kind; if it is a custom kind, install its definition".into()
+        }
     };
     ManifestError {
         source_name: named(file, manifest.place),
-        message: format!("no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"),
+        message: format!(
+            "no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"
+        ),
         unknown_kind: Some(Box::new((file.into(), manifest))),
     }
 }

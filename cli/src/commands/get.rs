@@ -104,6 +104,8 @@ impl Get {
                 }
                 match client.table(&path).await {
                     Ok(more) => append(&mut table, more),
+                    // An agent of an earlier release lacks some of the kinds of `all`.
+                    Err(ClientError::Api { code: 404, .. }) if wanted.len() > 1 && one.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
                     Err(failure) => return Err(failure.into()),
                 }
@@ -178,6 +180,8 @@ impl Get {
                         items.extend(list.into_iter().map(|item| whole(item, one.0)));
                     }
                     Ok(value) => items.push(value),
+                    // An agent of an earlier release lacks some of the kinds of `all`.
+                    Err(ClientError::Api { code: 404, .. }) if wanted.len() > 1 && one.1.is_empty() => {}
                     Err(failure @ ClientError::Api { code: 404, .. }) => failures.push(failure),
                     Err(failure) => return Err(failure.into()),
                 }
@@ -334,7 +338,12 @@ fn document(object: &Value, format: Format) -> String {
         Format::Name => {
             let text = |pointer| object.pointer(pointer).and_then(Value::as_str).unwrap_or("");
             let group = text("/apiVersion").split_once('/').map(|(group, _)| format!(".{group}"));
-            format!("{}{}/{}\n", text("/kind").to_lowercase(), group.unwrap_or_default(), text("/metadata/name"))
+            format!(
+                "{}{}/{}\n",
+                text("/kind").to_lowercase(),
+                group.unwrap_or_default(),
+                text("/metadata/name")
+            )
         }
         Format::Yaml => output::yaml(object),
         Format::Json | Format::Wide => output::json(object),

@@ -37,10 +37,13 @@ pub fn similar_kind(discovered: &Discovered, word: &str) -> Option<&'static str>
 pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, CommandError> {
     let none = Discovered::default();
     let kinds: Vec<&str> = match words.first() {
-        Some(first) if first.contains('/') => words.iter().filter_map(|word| Some(word.split_once('/')?.0)).collect(),
+        Some(first) if first.contains('/') => {
+            words.iter().filter_map(|word| Some(word.split_once('/')?.0)).collect()
+        }
         first => first.into_iter().flat_map(|list| list.split(',')).collect(),
     };
-    let Some(unknown) = kinds.into_iter().find(|word| *word != "all" && Kind::by_user_word(word).is_none()) else {
+    let Some(unknown) = kinds.into_iter().find(|word| *word != "all" && Kind::by_user_word(word).is_none())
+    else {
         return Ok(none);
     };
     match Discovered::fetch(client).await {
@@ -75,7 +78,9 @@ pub fn resolve_in(discovered: &Discovered, words: &[String]) -> Result<Vec<Targe
         let category = discovered.category(word);
         match word {
             "all" => kinds.extend(KINDS.iter().filter(|row| row.categories.contains(&"all"))),
-            _ if category.is_empty() || !discovered.matching(word).is_empty() => kinds.push(kind_in(discovered, word)?),
+            _ if category.is_empty() || !discovered.matching(word).is_empty() => {
+                kinds.push(kind_in(discovered, word)?)
+            }
             _ => kinds.extend(category),
         }
     }
@@ -88,6 +93,17 @@ pub fn resolve_in(discovered: &Discovered, words: &[String]) -> Result<Vec<Targe
 /// The path of an object.
 pub fn path(kind: &Kind, namespace: &str, name: &str) -> String {
     format!("{}/{}", kind.path(Some(namespace)), crate::client::escape(name))
+}
+
+/// The list at a path. It is empty if the agent is of a release that does not serve the kind.
+pub async fn list_if_served(
+    client: &Client,
+    path: &str,
+) -> Result<serde_json::Value, crate::client::ClientError> {
+    match client.get(path).await {
+        Err(crate::client::ClientError::Api { code: 404, .. }) => Ok(serde_json::json!({"items": []})),
+        listed => listed,
+    }
 }
 
 /// All objects of a kind, in all namespaces.

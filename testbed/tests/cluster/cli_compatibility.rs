@@ -144,12 +144,17 @@ tab() {
 
 /// Runs the section of `cli_compatibility.txt` with this title, and reports every line with an unexpected result.
 fn type_list(world: &World, title: &str, namespace: &str) {
+    let paragraph =
+        include_str!("cli_compatibility.txt").split("\n\n").find(|text| text.starts_with(title)).unwrap();
+    type_lines(world, paragraph, namespace, &[("web.yaml", app("web", 1).to_string())]);
+}
+
+/// Runs the lines in a new namespace, and in a directory with these files.
+pub fn type_lines(world: &World, paragraph: &str, namespace: &str, files: &[(&str, String)]) {
     world.own_maps(namespace);
     let directory = world.host(0).srv_path().join(namespace);
     std::fs::create_dir(&directory).unwrap();
-    std::fs::write(directory.join("web.yaml"), app("web", 1).to_string()).unwrap();
-    let paragraph =
-        include_str!("cli_compatibility.txt").split("\n\n").find(|text| text.starts_with(title)).unwrap();
+    files.iter().for_each(|(name, text)| std::fs::write(directory.join(name), text).unwrap());
     let mut wrong = Vec::new();
     for line in paragraph.lines().filter(|line| !line.starts_with('#')) {
         let (code, rest) = line.split_once(' ').unwrap();

@@ -58,6 +58,7 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         create::a_body_that_cannot_be_read_is_answered_with_why,
         cli_compatibility::docker_style_commands_work_or_name_an_alternative,
         cli_compatibility::kubectl_style_commands_work_or_name_an_alternative,
+        crate::custom_commands::commands_handle_custom_kinds,
         cli_compatibility::objects_are_found_by_name_without_a_kind,
         cli_compatibility::imperative_commands_create_expose_and_wait_for_objects,
         cli_compatibility::imperative_commands_change_existing_objects,

@@ -15,7 +15,8 @@ const MAX_SUMMARY_CHARACTERS: usize = 100;
 /// Splits a path into the longest start that names a custom kind, and the rest.
 pub fn split<'a>(discovered: &Discovered, path: &'a str) -> Option<(&'static Kind, &'a str, &'a str)> {
     let ends = path.match_indices('.').map(|(at, _)| at).chain([path.len()]);
-    let (word, fields) = ends.rev().map(|end| path.split_at(end)).find(|(word, _)| !discovered.matching(word).is_empty())?;
+    let (word, fields) =
+        ends.rev().map(|end| path.split_at(end)).find(|(word, _)| !discovered.matching(word).is_empty())?;
     Some((discovered.find(word).filter(|kind| may_be_custom(kind))?, word, fields))
 }
 
@@ -35,14 +36,19 @@ impl Document {
     }
 
     pub fn new(kind: &'static Kind, mut document: Value) -> Document {
-        Document { kind, schemas: document.pointer_mut("/components/schemas").map(Value::take).unwrap_or_default() }
+        Document {
+            kind,
+            schemas: document.pointer_mut("/components/schemas").map(Value::take).unwrap_or_default(),
+        }
     }
 
     fn root(&self) -> &Value {
         let Kind { group, version, kind, .. } = *self.kind;
         let is_own = |id: &Value| id["group"] == group && id["version"] == version && id["kind"] == kind;
         let mut schemas = self.schemas.as_object().into_iter().flat_map(|schemas| schemas.values());
-        let found = schemas.find(|one| one["x-kubernetes-group-version-kind"].as_array().is_some_and(|ids| ids.iter().any(is_own)));
+        let found = schemas.find(|one| {
+            one["x-kubernetes-group-version-kind"].as_array().is_some_and(|ids| ids.iter().any(is_own))
+        });
         found.unwrap_or(&Value::Null)
     }
 
@@ -114,7 +120,8 @@ fn element(schema: &Value) -> Option<&Value> {
 
 /// In a list of fields, where `depth` is above zero, the notes end in the start of the description.
 fn cells(parent: &Value, name: &str, field: &Value, depth: usize) -> Vec<String> {
-    let is_required = parent["required"].as_array().is_some_and(|names| names.iter().any(|known| known == name));
+    let is_required =
+        parent["required"].as_array().is_some_and(|names| names.iter().any(|known| known == name));
     let choices = |values: &Vec<Value>| values.iter().map(Value::to_string).collect::<Vec<_>>().join(", ");
     let notes = [
         is_required.then(|| "required".into()),

@@ -55,7 +55,8 @@ impl<'a> Resolver<'a> {
         let declared = self.declared.iter().find(|kind| kind.kind == name && kind.api_version() == version);
         let Some(kind) = served.or(declared.copied()) else {
             let mut kinds = self.discovered.iter().flat_map(Discovered::custom);
-            let other = kinds.find(|kind| kind.kind == name && version.starts_with(&format!("{}/", kind.group)));
+            let other =
+                kinds.find(|kind| kind.kind == name && version.starts_with(&format!("{}/", kind.group)));
             return Ok(Err(other.map_or(error, |other| super::unknown_kind(&file, manifest, Some(other)))));
         };
         if served.is_none()
@@ -66,7 +67,8 @@ impl<'a> Resolver<'a> {
             return Ok(Err(ManifestError { message, ..error }));
         }
         let is_served = served.is_some() || !self.is_dry;
-        Ok(super::object(&file, manifest, self.scope, Some(kind)).map(|object| Object { is_served, ..object }))
+        Ok(super::object(&file, manifest, self.scope, Some(kind))
+            .map(|object| Object { is_served, ..object }))
     }
 
     /// Waits until a declared kind is served. Returns the reason if it is not going to be.
@@ -77,14 +79,18 @@ impl<'a> Resolver<'a> {
         let name = kind.resource();
         let mut why = format!("its definition is not established; see 'skein describe crd {name}'");
         for _ in 0..POLLS {
-            let definition = match self.client.get(&resources::path(CustomResourceDefinition::KIND, "", &name)).await {
-                Err(error) if error.code().is_some() => Value::Null,
-                response => response?,
-            };
+            let definition =
+                match self.client.get(&resources::path(CustomResourceDefinition::KIND, "", &name)).await {
+                    Err(error) if error.code().is_some() => Value::Null,
+                    response => response?,
+                };
             let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
             let conflict = conditions.find(|one| one["type"] == "NamesAccepted" && one["status"] == "False");
             if let Some(conflict) = conflict {
-                why = format!("its definition's names conflict: {}", conflict["message"].as_str().unwrap_or_default());
+                why = format!(
+                    "its definition's names conflict: {}",
+                    conflict["message"].as_str().unwrap_or_default()
+                );
                 break;
             } else if !api::definitions::served(&declared(&definition)).contains(&kind) {
                 why = "its definition was not applied".into();

@@ -63,5 +63,8 @@ fn disruption_budgets_and_autoscalers_read_its_scale() {
     assert_eq!((budget.int("/status/expectedPods"), budget.int("/status/disruptionsAllowed")), (3, 1));
     let autoscaler =
         Object(json!({"spec": {"scaleTargetRef": {"apiVersion": "v1", "kind": KIND, "name": "web"}}}));
-    assert_eq!(crate::autoscaler::target_kind(&autoscaler, std::iter::empty()).map(|kind| kind.kind), Some(KIND));
+    assert_eq!(
+        crate::autoscaler::target_kind(&autoscaler, std::iter::empty()).map(|kind| kind.kind),
+        Some(KIND)
+    );
 }

@@ -82,7 +82,10 @@ test("a custom kind has its own columns, updates live, and is not taken for its 
   await expect(page.getByRole("main")).toContainText("No events");
   await visit(page, "events");
   await page.getByRole("searchbox").fill("custom service");
-  await expect(row(page, "custom service").getByRole("link")).toHaveAttribute("href", "#/services.example.org/shop/web");
+  await expect(row(page, "custom service").getByRole("link")).toHaveAttribute(
+    "href",
+    "#/services.example.org/shop/web",
+  );
 });
 
 test("the failover page names what depends on one node", async ({ page, open }) => {

@@ -225,13 +225,13 @@ impl Applier {
         let (method, path, media, body) = match &before {
             None => {
                 let mut new = plain.clone();
-                new["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{plain}\n"));
+                new["metadata"]["annotations"][LAST_APPLIED] = record(kind, &plain);
                 (Method::POST, kind.path(Some(namespace)), "application/json", new)
             }
             Some(live) => {
                 let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
                 let last = last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-                (Method::PATCH, path, "application/strategic-merge-patch+json", patch(kind, &last, &plain))
+                (Method::PATCH, path, patch_media_type(kind), patch(kind, &last, &plain))
             }
         };
         let validation = match self.validate {

@@ -110,7 +110,9 @@ class Collection<T extends ApiObject> {
   private path(parameters: Record<string, string>) {
     const { namespace, labelSelector = "", fieldSelector = "", asTable } = this.filter;
     const includeObject = asTable ? "Metadata" : "";
-    const query = Object.entries({ labelSelector, fieldSelector, includeObject, ...parameters }).filter(([, value]) => value);
+    const query = Object.entries({ labelSelector, fieldSelector, includeObject, ...parameters }).filter(
+      ([, value]) => value,
+    );
     return `${collectionPath(this.resource, namespace)}?${new URLSearchParams(query)}`;
   }
 

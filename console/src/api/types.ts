@@ -31,7 +31,11 @@ export interface ApiObject {
 }
 
 export interface Autoscaler extends ApiObject {
-  spec: { scaleTargetRef: { apiVersion?: string; kind: string; name: string }; minReplicas?: number; maxReplicas: number };
+  spec: {
+    scaleTargetRef: { apiVersion?: string; kind: string; name: string };
+    minReplicas?: number;
+    maxReplicas: number;
+  };
 }
 
 export interface Condition {

@@ -39,7 +39,8 @@ export function Detail<T extends ApiObject>({ resource, route, section, view }: 
   const isDeleted = state === "live" && items.length === 0;
   const trail = (
     <>
-      <a href={`#/${section}`}>{section.includes(".") ? section : capitalize(section)}</a> / {namespace && `${namespace} / `}
+      <a href={`#/${section}`}>{section.includes(".") ? section : capitalize(section)}</a> /{" "}
+      {namespace && `${namespace} / `}
       {resource.kind}
     </>
   );

@@ -1,7 +1,16 @@
 // The list of workloads of all kinds.
 
 import { combine, useCollection } from "../api/collection";
-import { CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, refersTo, REPLICA_SETS, STATEFUL_SETS, WORKLOADS } from "../api/resources";
+import {
+  CRON_JOBS,
+  DAEMON_SETS,
+  DEPLOYMENTS,
+  JOBS,
+  refersTo,
+  REPLICA_SETS,
+  STATEFUL_SETS,
+  WORKLOADS,
+} from "../api/resources";
 import type { Template, Workload } from "../api/types";
 import { shortImage } from "../model/format";
 import { controllerOf, progress, workloadHealth } from "../model/health";

@@ -59,7 +59,7 @@ impl<'a> Schema<'a> {
                     let field = Field { name, shape, is_optional, is_unsupported };
                     schema.types.entry(current).or_default().push(field);
                 }
-                [name] => current = name,
+                [name] | [name, "map=atomic"] => current = name,
                 ["kinds", ref names @ ..] => schema.kinds.extend(names),
                 ["view", name] => schema.views.push(name),
                 ["optional", ref fields @ ..] => schema.optional.extend(fields),

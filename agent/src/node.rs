@@ -132,8 +132,9 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
         return Some(plan.put(&key, new.to_vec()));
     };
     let old = decode_object(entry).ok()?.without_resource_version();
-    let new = with_current_status(sources, &old, problems);
+    let mut new = with_current_status(sources, &old, problems);
     (new != old).then(|| {
+        api::managed::system::record(Node::KIND, &old, &mut new, crate::clock::wall());
         TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec())
     })
 }

@@ -6,6 +6,7 @@
 pub(crate) mod admission;
 mod budget;
 mod change;
+mod commit;
 mod create;
 pub(crate) mod delete;
 pub(crate) mod guards;
@@ -15,6 +16,7 @@ pub(crate) mod list;
 pub(crate) mod model;
 pub(crate) mod namespace;
 pub(crate) mod network;
+pub(crate) mod ownership;
 mod pod;
 mod priority;
 mod rules;
@@ -72,6 +74,8 @@ pub struct WriteOptions {
     pub dry_run: bool,
     pub field_validation: FieldValidation,
     pub part: Part,
+    /// A server-side apply, whose object comes with its managed fields.
+    pub is_apply: bool,
 }
 
 /// A written object, and the warnings for the client.
@@ -120,6 +124,8 @@ pub struct Objects {
     pub repositories: Arc<dyn Repositories>,
     /// On whose behalf it writes. `None` for the agent itself.
     pub caller: Option<Arc<Caller>>,
+    /// `None` for the agent itself.
+    pub manager: Option<ownership::Manager>,
 }
 
 impl Objects {

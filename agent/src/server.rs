@@ -27,6 +27,7 @@ pub(crate) mod skein_api;
 pub mod store_stream;
 mod tokens;
 pub(crate) mod watch;
+mod write_options;
 
 use std::sync::Arc;
 

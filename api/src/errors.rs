@@ -61,6 +61,9 @@ pub enum ApiError {
     Conflict { resource: String, name: String, why: String },
     #[error("{kind} \"{name}\" is invalid: {}", list_causes(causes))]
     Invalid { kind: String, group: String, name: String, causes: Vec<Cause> },
+    /// A server-side apply would change fields that other managers own.
+    #[error("{message}")]
+    FieldConflict { message: String, causes: Vec<Cause> },
     #[error("{0}")]
     BadRequest(String),
     #[error("Unauthorized")]
@@ -122,7 +125,7 @@ impl ApiError {
         match self {
             ApiError::NotFound { .. } | ApiError::NoSuchPath => (404, "NotFound"),
             ApiError::AlreadyExists { .. } => (409, "AlreadyExists"),
-            ApiError::Conflict { .. } => (409, "Conflict"),
+            ApiError::Conflict { .. } | ApiError::FieldConflict { .. } => (409, "Conflict"),
             ApiError::Invalid { .. } => (422, "Invalid"),
             ApiError::BadRequest(_) => (400, "BadRequest"),
             ApiError::Unauthorized => (401, "Unauthorized"),
@@ -169,6 +172,11 @@ impl ApiError {
                     .map(|cause| json!({"reason": cause.reason, "message": cause.message, "field": cause.field}))
                     .collect();
                 Some(json!({"name": name, "group": group, "kind": kind, "causes": causes}))
+            }
+            ApiError::FieldConflict { causes, .. } => {
+                let cause =
+                    |one: &Cause| json!({"reason": one.reason, "message": one.message, "field": one.field});
+                Some(json!({"causes": causes.iter().map(cause).collect::<Value>()}))
             }
             ApiError::Disruption(why) => {
                 Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}))

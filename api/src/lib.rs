@@ -19,6 +19,7 @@ pub mod indexes;
 pub mod ingress;
 pub mod keys;
 pub mod kinds;
+pub mod managed;
 pub mod manifest;
 pub mod names;
 pub mod network;

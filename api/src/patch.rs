@@ -21,8 +21,8 @@ pub enum PatchFormat {
 }
 
 /// Media types that PATCH takes, for the error that names them.
-pub const ACCEPTED: &str =
-    "application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json";
+pub const ACCEPTED: &str = "application/json-patch+json, application/merge-patch+json, \
+    application/strategic-merge-patch+json, application/apply-patch+yaml";
 
 impl PatchFormat {
     pub fn from_media_type(media_type: &str) -> Result<PatchFormat, ApiError> {

@@ -37,6 +37,18 @@ pub struct PatchStrategy {
     pub retain_keys: bool,
 }
 
+/// How server-side apply identifies the items of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ListType {
+    /// The list is owned and replaced as a whole.
+    #[default]
+    Atomic,
+    /// By their values.
+    Set,
+    /// By the fields in [`Field::list_keys`].
+    Map,
+}
+
 /// A field's protobuf number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Number {
@@ -58,6 +70,10 @@ pub struct Field {
     pub patch: PatchStrategy,
     /// Key by which elements of a merged list match.
     pub merge_key: Option<String>,
+    pub list_type: ListType,
+    pub list_keys: Vec<String>,
+    /// Whether a map or struct is owned as a whole. Overrides [`Type::is_atomic`].
+    pub is_atomic: Option<bool>,
     pub default: Option<Value>,
     /// The field has no effect. The value is its neutral one.
     pub idle: Option<String>,
@@ -69,6 +85,8 @@ pub struct Field {
 #[derive(Debug, Clone, Default)]
 pub struct Type {
     pub fields: BTreeMap<String, Field>,
+    /// Server-side apply treats it as one value.
+    pub is_atomic: bool,
 }
 
 /// All types by name (`core.v1.Pod`).
@@ -125,8 +143,9 @@ impl Schema {
                 continue;
             }
             let Some(field) = line.strip_prefix("  ") else {
-                self.types.insert(line.to_string(), Type::default());
-                current = Some(line.to_string());
+                let name = line.trim_end_matches(" map=atomic");
+                self.types.insert(name.to_string(), Type { is_atomic: name != line, ..Type::default() });
+                current = Some(name.to_string());
                 continue;
             };
             let name = current.as_ref().ok_or_else(|| fail("field before any type".into()))?;
@@ -157,6 +176,9 @@ fn parse_field(line: &str) -> Result<Field, String> {
         required: false,
         patch: PatchStrategy::default(),
         merge_key: None,
+        list_type: ListType::Atomic,
+        list_keys: Vec::new(),
+        is_atomic: None,
         default,
         idle: None,
         barred: false,
@@ -177,8 +199,11 @@ fn parse_field(line: &str) -> Result<Field, String> {
                 field.patch.retain_keys = value.split(',').any(|word| word == "retainKeys");
             }
             Some(("key", value)) => field.merge_key = Some(value.to_string()),
-            // Ownership flags, reserved for a future server-side apply module.
-            Some(("list" | "keys" | "map", _)) => {}
+            Some(("list", "atomic")) => field.list_type = ListType::Atomic,
+            Some(("list", "set")) => field.list_type = ListType::Set,
+            Some(("list", "map")) => field.list_type = ListType::Map,
+            Some(("keys", names)) => field.list_keys = names.split(',').map(String::from).collect(),
+            Some(("map", value @ ("atomic" | "granular"))) => field.is_atomic = Some(value == "atomic"),
             _ => return Err(format!("unknown flag {flag}")),
         }
     }

@@ -357,7 +357,11 @@ fn warning_text(header: &str) -> String {
 }
 
 pub fn build(method: Method, path: &str) -> hyper::http::request::Builder {
-    Request::builder().method(method).uri(path).header("host", "skein")
+    Request::builder()
+        .method(method)
+        .uri(path)
+        .header("host", "skein")
+        .header("user-agent", concat!("skein/", env!("CARGO_PKG_VERSION")))
 }
 
 /// Starts a connection's task.

@@ -34,6 +34,7 @@ mod key;
 mod namespace;
 mod nodes;
 mod outages;
+mod ownership;
 mod pod;
 mod pod_security;
 mod priority;
@@ -274,6 +275,7 @@ impl Control {
         if step.requeue {
             self.work_queue.queue.insert(work.clone());
         }
+        ownership::record(&mut step, &self.cache, now.wall);
         let is_blocked = self.pending_writes.conflicts_with(&step) || draft.recreates(&step);
         queue::delays::track(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
         if step.writes.is_empty() && step.raw_deletes.is_empty() {

@@ -65,7 +65,9 @@ pub fn grant(
 /// Finalizers and owners grant nothing, and controllers without other rights must be able to remove them.
 fn without_lifecycle(object: &Object) -> Object {
     let mut object = object.clone().without_resource_version();
-    object.metadata_mut().retain(|field, _| field != "finalizers" && field != "ownerReferences");
+    object
+        .metadata_mut()
+        .retain(|field, _| !matches!(field.as_str(), "finalizers" | "ownerReferences" | "managedFields"));
     object
 }
 

@@ -44,6 +44,10 @@ async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) 
         object.edit_meta().uid().set(&clock::uuid());
         object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::wall()));
     }
+    let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    if let Some((old, kind)) = stored.zip(Kind::of(object.api_version(), object.kind())) {
+        api::managed::system::record(kind, &old, &mut object, clock::wall());
+    }
     let plan =
         TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).put(&key, object.to_vec());
     let written = cluster.store.transact(plan.build(), None).await;

@@ -185,7 +185,8 @@ async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) ->
         if Health::of(&node) >= health {
             return true;
         }
-        let new = health::with_health(&node.clone().without_resource_version(), health, clock::wall());
+        let mut new = health::with_health(&node.clone().without_resource_version(), health, clock::wall());
+        api::managed::system::record(Node::KIND, &node, &mut new, clock::wall());
         let plan =
             TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec());
         match cluster.store.transact(plan.build(), Some(epoch)).await {

@@ -9,12 +9,12 @@ use api::typed::{HorizontalPodAutoscaler, Pod, Workload};
 use api::{Object, keys};
 use control::autoscaler::{Autoscaler, Measured, target_kind};
 use raft_store::{View, version};
-use serde_json::json;
 
 use super::Monitor;
 use super::usage::NodeUsage;
 use crate::clock;
 use crate::events::Report;
+use crate::objects::ownership::Scaling;
 use crate::objects::{Objects, Part, Target, WriteOptions};
 use crate::store::{decode_object, shared_object};
 
@@ -135,13 +135,13 @@ async fn scale(
 ) -> Result<Object, ApiError> {
     let kind = target_kind(autoscaler).ok_or(ApiError::NoSuchPath)?;
     let target = Target { kind, namespace: seen.namespace(), name: seen.name() };
+    let (model, objects) =
+        (objects.model(kind).await?, objects.managed_by(api::managed::system::AUTOSCALER, kind));
     let scaled = |current: &Object| {
         if Workload::of(current).spec().replicas() != Workload::of(seen).spec().replicas() {
             return Err(ApiError::Unavailable("the workload was scaled by someone else meanwhile".into()));
         }
-        let mut new = current.clone().without_resource_version();
-        new.set(&["spec", "replicas"], json!(replicas));
-        Ok(new)
+        Ok(objects.scaled(&model, current, Scaling::Update(Some(replicas)))?.without_resource_version())
     };
-    objects.change(target, WriteOptions::default(), scaled).await
+    objects.change(target, WriteOptions { part: Part::Scale, ..WriteOptions::default() }, scaled).await
 }

@@ -16,14 +16,9 @@ use super::rules::Rules;
 pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Timestamp, uid: &str) {
     let counts_generation = kind.counts_generation;
     let metadata = object.metadata_mut();
-    for field in [
-        "resourceVersion",
-        "selfLink",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-        "managedFields",
-        "generation",
-    ] {
+    for field in
+        ["resourceVersion", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds", "generation"]
+    {
         metadata.remove(field);
     }
     metadata.insert("uid".into(), json!(uid));
@@ -82,7 +77,6 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
             None => new.metadata_mut().remove(field),
         };
     }
-    new.metadata_mut().remove("managedFields");
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
     model.default(new);

@@ -3,12 +3,12 @@
 use api::document::Document;
 use api::errors::ApiError;
 use api::patch::PatchFormat;
-use api::{Object, idle, patch};
+use api::{Object, idle, managed, patch};
 
 use super::guards::Write;
 use super::rules::Rules;
 use super::{Freshness, MAX_ATTEMPTS, Objects, Part, Target, WriteOptions, Written};
-use super::{admission, check_identity, delete, write_error};
+use super::{admission, check_identity, commit, delete, write_error};
 use crate::clock;
 use crate::store::TransactError;
 
@@ -102,7 +102,10 @@ impl Objects {
                 return Err(target.conflict_because(&why));
             }
             let mut new = requested;
+            self.track(&model, options, Some(&old), &mut new);
+            let owners = managed::replace(&mut new.0, None);
             admission::prepare_update(&model, options.part, &old, &mut new);
+            managed::replace(&mut new.0, owners);
             let allocated = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
             let write =
                 Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
@@ -115,13 +118,14 @@ impl Objects {
                 Err(_) if attempt == 0 => continue,
                 admitted => admitted?,
             };
-            let new = new.without_resource_version();
+            managed::discard_time_changes(&old, &mut new);
+            let mut new = new.without_resource_version();
             let same = new == old.clone().without_resource_version();
             // A no-op must not be reported from a view that may lag behind an acknowledged write.
-            if same && attempt == 0 && !options.dry_run {
+            if same && attempt == 0 {
                 continue;
             }
-            if same || options.dry_run {
+            if same {
                 return Ok(new.with_resource_version(entry.mod_revision().0));
             }
             let finished =
@@ -130,10 +134,12 @@ impl Objects {
             let plan = if finished {
                 delete::release(target, &new, plan)
             } else {
-                plan.put(&target.key(), opener.seal(&new))
+                plan.put(&target.key(), commit::encode(&opener, &mut new, options)?)
             };
-            match self.store.transact(plan.build(), None).await {
-                Ok(revision) => return Ok(new.with_resource_version(revision.0)),
+            match self.commit(plan.build(), options.dry_run).await {
+                Ok(revision) => {
+                    return Ok(new.with_resource_version(revision.unwrap_or(entry.mod_revision()).0));
+                }
                 Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => return Err(write_error(error)),
             }

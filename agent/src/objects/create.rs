@@ -10,7 +10,7 @@ use serde_json::json;
 use super::guards::Write;
 use super::rules::Rules;
 use super::{Freshness, MAX_ATTEMPTS, Objects, Part, WriteOptions, Written};
-use super::{admission, check_identity, namespace, write_error};
+use super::{admission, check_identity, commit, namespace, write_error};
 use crate::clock;
 use crate::store::TransactError;
 
@@ -27,6 +27,7 @@ impl Objects {
         warnings.extend(idle::of_new(kind, &object.0));
         warnings.extend((Rules::of(kind).warnings)(&object, namespace, &self.store.view()));
         check_identity(kind, namespace, None, &object)?;
+        self.track(&model, options, None, &mut object);
         // If both are set, the name takes precedence.
         let prefix = if object.name().is_empty() { object.text("/metadata/generateName") } else { "" };
         let generated = prefix.to_string();
@@ -59,19 +60,17 @@ impl Objects {
                 }
                 checked => checked?,
             };
-            if options.dry_run {
-                return Ok(Written { object: new.with_resource_version(view.revision().0), warnings });
-            }
             let key = keys::object(kind, namespace, new.name());
-            let mut plan = extra.expect_absent(&key).put(&key, opener.seal(&new));
+            let mut plan = extra.expect_absent(&key).put(&key, commit::encode(&opener, &mut new, options)?);
             if kind.namespaced {
                 // Fails if the namespace has changed, because a terminating one accepts no new objects.
                 let key = keys::object(namespace::kind(), "", namespace);
                 let seen = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
                 plan = plan.expect_revision(&key, seen);
             }
-            match self.store.transact(plan.build(), None).await {
-                Ok(revision) => {
+            match self.commit(plan.build(), options.dry_run).await {
+                Ok(None) => return Ok(Written { object: new, warnings }),
+                Ok(Some(revision)) => {
                     return Ok(Written { object: new.with_resource_version(revision.0), warnings });
                 }
                 Err(TransactError::CompareFailed { key: failed, .. })

@@ -34,8 +34,7 @@ impl DeleteOptions {
             propagation: text("/propagationPolicy"),
             uid: text("/preconditions/uid"),
             resource_version: text("/preconditions/resourceVersion"),
-            dry_run: body["dryRun"].as_array().is_some_and(|list| !list.is_empty()),
-            evicts: false,
+            ..DeleteOptions::default()
         }
     }
 }
@@ -116,21 +115,15 @@ impl Objects {
             let verdict =
                 decide(target.kind, &object.clone().without_resource_version(), options, clock::wall());
             let done = deleted_status(target.kind.plural, target.kind.group, target.name, object.uid());
-            if options.dry_run {
-                return Ok(if verdict == Verdict::Remove {
-                    done
-                } else {
-                    self.decrypted(target, object).await?.0
-                });
-            }
             let plan = TransactionBuilder::new().expect_revision(&target.key(), entry.mod_revision().0);
             let plan = spent.into_iter().fold(plan, budget::write);
             let (plan, answer) = match verdict {
                 Verdict::Remove => (release(target, &object, plan), None),
                 Verdict::Keep(kept) => (plan.put(&target.key(), kept.to_vec()), Some(kept)),
             };
-            match self.store.transact(plan.build(), None).await {
+            match self.commit(plan.build(), options.dry_run).await {
                 Ok(revision) => {
+                    let revision = revision.unwrap_or(entry.mod_revision());
                     let Some(kept) = answer else { return Ok(done) };
                     return Ok(self.decrypted(target, kept.with_resource_version(revision.0)).await?.0);
                 }

@@ -34,6 +34,10 @@ impl Model {
         decoded(self.kind, document, validation)
     }
 
+    pub fn topology(&self) -> api::managed::Topology {
+        api::managed::Topology::of(self.kind)
+    }
+
     pub fn default(&self, object: &mut Object) {
         defaults::apply(self.kind.type_name, &mut object.0);
     }

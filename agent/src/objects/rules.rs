@@ -24,6 +24,9 @@ pub struct Rules {
     kind: GroupKind<'static>,
     /// Completes a new object: its initial status, and the fields derived from its name and UID.
     pub prepare: fn(&mut Object),
+    /// Adjusts the defaulted copy of a request (the second argument) to the fields that its manager owns in
+    /// Kubernetes.
+    pub as_requested: fn(&Object, &mut Object),
     /// Copies what the new object omits from the old one (the first argument).
     pub preserve: fn(&Object, &mut Object),
     /// Allocates resources that must be unique, and returns the operations that record them. Also takes the
@@ -48,6 +51,7 @@ pub struct Rules {
 const BASE: Rules = Rules {
     kind: GroupKind { group: "", kind: "" },
     prepare: |_| {},
+    as_requested: |_, _| {},
     preserve: |_, _| {},
     allocate: |_, _, _, _| Ok(TransactionBuilder::new()),
     warnings: |_, _, _| Vec::new(),
@@ -93,6 +97,7 @@ static RULES: [Rules; 20] = [
     Rules {
         kind: typed::Namespace::ID,
         prepare: namespace::prepare,
+        as_requested: |_, defaulted| namespace::prepare(defaulted),
         warnings: |object, _, _| proxies::namespace_warnings(object),
         is_deletable: |name| !namespace::DEFAULTS.contains(&name),
         on_terminating: |object, _, _| object.set(&["status", "phase"], json!("Terminating")),
@@ -124,6 +129,7 @@ static RULES: [Rules; 20] = [
     Rules {
         kind: typed::Service::ID,
         prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
+        as_requested: service::omit_ip_families,
         preserve: service::keep_addresses,
         allocate: service::allocate,
         allocations: service::allocations,
@@ -132,6 +138,7 @@ static RULES: [Rules; 20] = [
     Rules {
         kind: typed::Secret::ID,
         prepare: secret::merge_string_data,
+        as_requested: |_, defaulted| secret::merge_string_data(defaulted),
         preserve: |_, new| secret::merge_string_data(new),
         ..BASE
     },

@@ -1,7 +1,8 @@
 //! Encrypts Secrets at rest (docs/formats/keyring.md).
 //!
-//! The data is encrypted, and so are the annotations, because clients copy the data into them. Other metadata
-//! stays readable, so ownership, selectors and deletion work without the key.
+//! The data is encrypted, and so are the annotations, because clients copy the data into them, and the managed
+//! fields, which name its keys. Other metadata stays readable, so owner references, selectors and deletion work
+//! without the key.
 
 use api::errors::ApiError;
 use api::kinds::Kind;
@@ -66,7 +67,7 @@ impl Opener {
         let parts: Map<String, Value> = serde_json::from_slice(&opened).unwrap_or_default();
         for (name, part) in parts {
             match name.as_str() {
-                "annotations" => object.metadata_mut().insert(name, part),
+                "annotations" | "managedFields" => object.metadata_mut().insert(name, part),
                 _ => object.0.as_object_mut().and_then(|map| map.insert(name, part)),
             };
         }
@@ -78,7 +79,9 @@ impl Opener {
         let Some(keys) = &self.0 else { return object.to_vec() };
         let mut stored = object.clone();
         let mut parts = Map::new();
-        parts.extend(stored.metadata_mut().remove("annotations").map(|part| ("annotations".into(), part)));
+        for name in ["annotations", "managedFields"] {
+            parts.extend(stored.metadata_mut().remove_entry(name));
+        }
         let data = stored.0.as_object_mut().and_then(|map| map.remove("data"));
         parts.extend(data.map(|part| ("data".into(), part)));
         let plain = zeroize::Zeroizing::new(json!(parts).to_string());
@@ -121,7 +124,8 @@ mod tests {
     }
 
     fn secret(name: &str) -> Object {
-        let metadata = json!({"namespace": "n", "name": name, "labels": {"a": "b"}, "annotations": {"last": "aHVudGVyMg=="}});
+        let metadata = json!({"namespace": "n", "name": name, "labels": {"a": "b"}, "annotations": {"last": "aHVudGVyMg=="},
+            "managedFields": [{"fieldsV1": {"f:metadata": {"f:annotations": {"f:last": {}}}}}]});
         Object(
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "Opaque", "data": {"p": "aHVudGVyMg=="}}),
         )

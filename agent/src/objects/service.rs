@@ -35,6 +35,12 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
     keep_node_ports(old, new);
 }
 
+/// Kubernetes chooses the IP families together with the addresses, so their defaults have no owner.
+pub fn omit_ip_families(request: &Object, defaulted: &mut Object) {
+    let Some(spec) = defaulted.0.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    spec.retain(|field, _| !field.starts_with("ipFamil") || request.0["spec"].get(field).is_some());
+}
+
 /// Ports are matched by name, because their numbers may change. A node port that another port requests goes
 /// to that port.
 fn keep_node_ports(old: &Object, new: &mut Object) {

@@ -10,7 +10,9 @@ use hyper::{Method, Request};
 
 use super::http::{self, Accept, Reply};
 use super::path::{Query, Resource};
-use super::resources::{self, freshness, options, target};
+use super::resources::{self, freshness, target};
+use super::write_options::{self, Write};
+use crate::objects::ownership::check_type;
 use crate::objects::{Objects, Written, decoded};
 
 pub async fn answer(
@@ -26,12 +28,16 @@ pub async fn answer(
         return resources::answer(objects, resource, accept, request).await;
     }
     let asked = resource.kind;
+    let write = Write::of(objects, &resource, &request);
     let resource = Resource { kind: newer, ..resource };
     let (name, method) = (resource.name.as_deref(), request.method().clone());
     let (code, written) = match (name, method) {
-        (None, Method::POST) => (201, create(objects, &resource, request).await?),
+        (None, Method::POST) => (201, create(write?, &resource, request).await?),
+        (Some(name), Method::PATCH) if write.as_ref().is_ok_and(|write| write.options.is_apply) => {
+            apply(write?, asked, &resource, name, request).await?
+        }
         (Some(name), Method::PUT | Method::PATCH) => {
-            (200, change(objects, asked, &resource, name, request).await?)
+            (200, change(write?, asked, &resource, name, request).await?)
         }
         (Some(name), Method::GET) if !accept.table && !accept.metadata_only => {
             let query = Query::parse(request.uri().query());
@@ -47,11 +53,10 @@ pub async fn answer(
 }
 
 async fn create(
-    objects: &Objects,
+    Write { objects, options, .. }: Write,
     resource: &Resource,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
-    let options = options(resource, &Query::parse(request.uri().query()))?;
     let media = http::content_type(&request);
     let mut body = Document::from_body(&media, &http::body(request).await?)?;
     body.value = older::renewed(body.value, None);
@@ -59,14 +64,27 @@ async fn create(
     objects.create(resource.kind, namespace, body, options).await
 }
 
+async fn apply(
+    Write { objects, options, force }: Write,
+    asked: &'static Kind,
+    resource: &Resource,
+    name: &str,
+    request: Request<Incoming>,
+) -> Result<(u16, Written), ApiError> {
+    let mut config = write_options::configuration(request).await?;
+    check_type(&asked.api_version(), asked.kind, &config.value)?;
+    config.value = older::renewed(config.value, None);
+    let (written, is_new) = objects.apply(target(resource, name), config, force, options).await?;
+    Ok((if is_new { 201 } else { 200 }, written))
+}
+
 async fn change(
-    objects: &Objects,
+    Write { objects, options, .. }: Write,
     asked: &'static Kind,
     resource: &Resource,
     name: &str,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
-    let options = options(resource, &Query::parse(request.uri().query()))?;
     let media = http::content_type(&request);
     let format =
         (request.method() == Method::PATCH).then(|| PatchFormat::from_media_type(&media)).transpose()?;

@@ -9,12 +9,13 @@ use serde_json::json;
 use super::http::{self, Reply};
 use super::path::{Query, Resource};
 use super::resources::target;
+use super::write_options::is_dry_deletion;
 use crate::objects::Objects;
 use crate::objects::delete::DeleteOptions;
 
 /// Answers a POST of an `Eviction` (policy/v1).
 pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
-    let dry_run = Query::parse(request.uri().query()).get("dryRun") == Some("All");
+    let query = Query::parse(request.uri().query());
     let media = http::content_type(&request);
     let eviction = Document::from_body(&media, &http::body(request).await?)?.value;
     let name = resource.name.as_deref().unwrap_or_default();
@@ -25,7 +26,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Inc
         return Err(ApiError::BadRequest(format!("this path requires an Eviction for the pod \"{name}\"")));
     }
     let mut options = DeleteOptions::from_body(&eviction["deleteOptions"]);
-    options.dry_run |= dry_run;
+    options.dry_run = is_dry_deletion(&query, &eviction["deleteOptions"])?;
     options.evicts = true;
     objects.delete(target(resource, name), &options).await?;
     let status =

@@ -13,11 +13,13 @@ use serde_json::{Value, json};
 use super::http::{self, Accept, Answer, Reply};
 use super::lists::{self, Form, partial};
 use super::path::{Query, Resource};
+use super::write_options::{self, Write};
 use super::{include, watch};
 use crate::clock;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::list::{self, PageReader, Selection};
-use crate::objects::{FieldValidation, Freshness, Objects, Part, Target, WriteOptions, Written};
+use crate::objects::ownership::{Scaling, check_type};
+use crate::objects::{Freshness, Objects, Part, Target, Written};
 
 /// Answers a request on a collection, an object, its status or its scale.
 pub async fn answer(
@@ -43,7 +45,7 @@ pub async fn answer(
             let list = collection(objects, &resource, accept, &query).await?;
             Ok(http::with_warnings(list, stale_warning.as_slice()))
         }
-        (None, Method::POST) => create(objects, &resource, &query, request).await,
+        (None, Method::POST) => create(objects, &resource, request).await,
         (None, Method::DELETE) => delete_collection(objects, &resource, &query, request).await,
         // The permission for a subresource does not extend to watching or deleting its object.
         (Some(_), Method::GET) if query.is_true("watch") && resource.subresource.is_none() => {
@@ -61,8 +63,8 @@ pub async fn answer(
             let answer = object.unwrap_or_else(|error| http::status(&error));
             Ok(http::with_warnings(answer, stale_warning.as_slice()))
         }
-        (Some(name), Method::PUT) => update(objects, &resource, name, &query, request).await,
-        (Some(name), Method::PATCH) => patch(objects, &resource, name, &query, request).await,
+        (Some(name), Method::PUT) => update(objects, &resource, name, request).await,
+        (Some(name), Method::PATCH) => patch(objects, &resource, name, request).await,
         (Some(name), Method::DELETE) if resource.subresource.is_none() => {
             delete(objects, &resource, name, &query, request).await
         }
@@ -72,33 +74,6 @@ pub async fn answer(
 
 pub(super) fn target<'a>(resource: &'a Resource, name: &'a str) -> Target<'a> {
     Target { kind: resource.kind, namespace: resource.namespace.as_deref().unwrap_or(""), name }
-}
-
-pub(super) fn options(resource: &Resource, query: &Query) -> Result<WriteOptions, ApiError> {
-    let field_validation = match query.get("fieldValidation") {
-        None | Some("Warn") => FieldValidation::Warn,
-        Some("Strict") => FieldValidation::Strict,
-        Some("Ignore") => FieldValidation::Ignore,
-        Some(other) => {
-            return Err(ApiError::BadRequest(format!(
-                "fieldValidation: \"{other}\" is not Ignore, Warn or Strict"
-            )));
-        }
-    };
-    let dry_run = match query.get("dryRun") {
-        None => false,
-        Some("All") => true,
-        Some(other) => {
-            return Err(ApiError::BadRequest(format!("dryRun: \"{other}\" is not supported, only All is")));
-        }
-    };
-    let part = match resource.subresource.as_deref() {
-        Some("status") => Part::Status,
-        Some("scale") => Part::Scale,
-        Some("ephemeralcontainers") => Part::EphemeralContainers,
-        _ => Part::Main,
-    };
-    Ok(WriteOptions { dry_run, field_validation, part })
 }
 
 /// The warning for a local read that may be older than what this node served before its restart. Call it
@@ -190,10 +165,11 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
     Ok(http::json(200, &if accept.metadata_only { partial(&object) } else { object.0 }))
 }
 
-async fn create(objects: &Objects, resource: &Resource, query: &Query, request: Request<Incoming>) -> Reply {
-    let kind = resource.kind;
+async fn create(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
+    let (kind, write) = (resource.kind, Write::of(objects, resource, &request));
     let media = http::content_type(&request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
+    let Write { objects, options, .. } = write?;
     let namespace = match (&resource.namespace, kind.namespaced) {
         (Some(namespace), true) => namespace.clone(),
         (None, true) => {
@@ -203,7 +179,7 @@ async fn create(objects: &Objects, resource: &Resource, query: &Query, request: 
         }
         _ => String::new(),
     };
-    let written = objects.create(kind, &namespace, body, options(resource, query)?).await?;
+    let written = objects.create(kind, &namespace, body, options).await?;
     Ok(written_answer(201, written))
 }
 
@@ -211,43 +187,47 @@ fn written_answer(code: u16, written: Written) -> Answer {
     http::with_warnings(http::json(code, &written.object.0), &written.warnings)
 }
 
-async fn update(
-    objects: &Objects,
-    resource: &Resource,
-    name: &str,
-    query: &Query,
-    request: Request<Incoming>,
-) -> Reply {
-    let media = http::content_type(&request);
+async fn update(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
+    let (media, write) = (http::content_type(&request), Write::of(objects, resource, &request));
     let body = Document::from_body(&media, &http::body(request).await?)?;
-    let options = options(resource, query)?;
-    if resource.subresource.as_deref() == Some("scale") {
-        return scale(objects, resource, name, options, |_| Ok(body.value.clone())).await;
+    let write = write?;
+    if write.options.part == Part::Scale {
+        return scale(&write, resource, name, |_| Ok(body.value.clone())).await;
     }
-    Ok(written_answer(200, objects.update(target(resource, name), body, options).await?))
+    Ok(written_answer(200, write.objects.update(target(resource, name), body, write.options).await?))
 }
 
-async fn patch(
-    objects: &Objects,
-    resource: &Resource,
-    name: &str,
-    query: &Query,
-    request: Request<Incoming>,
-) -> Reply {
+async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
+    let write = match Write::of(objects, resource, &request) {
+        Ok(write) if write.options.is_apply => return apply(&write, resource, name, request).await,
+        Ok(write) => write,
+        Err(error) => return http::refuse(request, error).await,
+    };
     let format = PatchFormat::from_media_type(&http::content_type(&request))?;
     let patch = Document::from_json(&http::body(request).await?)
         .map_err(|error| ApiError::BadRequest(format!("the patch is not valid JSON: {error}")))?;
-    let options = options(resource, query)?;
-    if resource.subresource.as_deref() == Some("scale") {
+    if write.options.part == Part::Scale {
         let kind = resource.kind;
-        return scale(objects, resource, name, options, |current| {
+        return scale(&write, resource, name, |current| {
             let mut document = current.clone();
             api::patch::apply(kind, name, format, &patch.value, &mut document)?;
             Ok(document)
         })
         .await;
     }
-    Ok(written_answer(200, objects.patch(target(resource, name), format, &patch, options).await?))
+    Ok(written_answer(200, write.objects.patch(target(resource, name), format, &patch, write.options).await?))
+}
+
+async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
+    let config = write_options::configuration(request).await?;
+    if write.options.part == Part::Scale {
+        check_type("autoscaling/v1", "Scale", &config.value)?;
+        return scale(write, resource, name, |_| Ok(config.value.clone())).await;
+    }
+    check_type(&resource.kind.api_version(), resource.kind.kind, &config.value)?;
+    let (written, is_new) =
+        write.objects.apply(target(resource, name), config, write.force, write.options).await?;
+    Ok(written_answer(if is_new { 201 } else { 200 }, written))
 }
 
 /// The `Scale` document (autoscaling/v1) of an object with replicas.
@@ -267,21 +247,25 @@ fn scale_of(object: &Object) -> Value {
 }
 
 async fn scale(
-    objects: &Objects,
+    Write { objects, options, force }: &Write,
     resource: &Resource,
     name: &str,
-    options: WriteOptions,
     mut make: impl FnMut(&Value) -> Result<Value, ApiError>,
 ) -> Reply {
-    let written = objects.change(target(resource, name), options, |current| {
+    let model = objects.model(resource.kind).await?;
+    let written = objects.change(target(resource, name), *options, |current| {
         let mut wanted = make(&scale_of(current))?;
         let found = decode::decode("autoscaling.v1.Scale", &mut wanted);
         if !found.mistyped.is_empty() {
             return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
-        let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64).unwrap_or(0);
-        let mut new = current.clone();
-        new.set(&["spec", "replicas"], json!(replicas));
+        let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64);
+        let scaling = if options.is_apply {
+            Scaling::Apply { replicas, force: *force }
+        } else {
+            Scaling::Update(replicas)
+        };
+        let mut new = objects.scaled(&model, current, scaling)?;
         match wanted.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
             Some(revision) if !revision.is_empty() => {
                 new.set(&["metadata", "resourceVersion"], json!(revision))
@@ -306,7 +290,7 @@ async fn delete_options(query: &Query, request: Request<Incoming>) -> Result<Del
     if let Some(policy) = query.get("propagationPolicy") {
         options.propagation = Some(policy.into());
     }
-    options.dry_run |= query.get("dryRun") == Some("All");
+    options.dry_run = write_options::is_dry_deletion(query, &body)?;
     match options.propagation.as_deref() {
         None | Some("Background" | "Foreground" | "Orphan") => Ok(options),
         Some(other) => Err(ApiError::BadRequest(format!(

@@ -15,7 +15,7 @@ use jiff::SignedDuration;
 use serde_json::json;
 
 use super::http::{self, Answer, Reply};
-use super::path::{Query, Resource};
+use super::path::Resource;
 use super::resources;
 use crate::access::tokens::Tokens;
 use crate::access::tokens::claims::{Claims, ISSUER, Reference};
@@ -86,7 +86,7 @@ async fn read(
 
 /// Answers a TokenRequest, the `token` subresource of a service account.
 pub async fn request(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
-    let options = resources::options(resource, &Query::parse(request.uri().query()))?;
+    let options = super::write_options::Write::of(objects, resource, &request)?.options;
     let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
     let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::wall());

@@ -98,7 +98,8 @@ pub(super) async fn start(
     };
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
     let repositories = Arc::new(crate::server::passwords::Passwords::default());
-    let objects = Objects { store: store.clone(), keys: keyring.clone(), repositories, caller: None };
+    let objects =
+        Objects { store: store.clone(), keys: keyring.clone(), repositories, caller: None, manager: None };
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),

@@ -1,5 +1,7 @@
 //! `skein apply`: creates or updates objects from manifests.
 
+mod server_side;
+
 use std::path::PathBuf;
 
 use api::kinds::Kind;
@@ -12,9 +14,10 @@ use super::files::{Files, Object};
 use super::{CommandError, Scope, resources, rollout};
 use crate::client::{Client, ClientError};
 use crate::output;
+pub use server_side::Ownership;
 
 /// Holds the last applied document. This is kubectl's annotation, so both tools can manage the same object.
-pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub const LAST_APPLIED: &str = api::managed::client_side::LAST_APPLIED;
 
 #[derive(Debug, Args)]
 pub struct Apply {
@@ -34,6 +37,8 @@ pub struct Apply {
     /// Wait for the rollouts of Deployments, and have the cluster roll back any that times out or keeps crashing.
     #[arg(long)]
     rollback_on_failure: bool,
+    #[command(flatten)]
+    ownership: Ownership,
 }
 
 /// What unknown fields mean, by kubectl's words.
@@ -51,6 +56,7 @@ enum Validate {
 fn plain(object: &Object) -> Value {
     let mut plain = object.value.clone();
     api::decode::fill_empty_texts(object.kind.type_name, &mut plain);
+    api::managed::replace(&mut plain, None);
     if object.kind.namespaced {
         plain["metadata"]["namespace"] = json!(object.namespace);
     }
@@ -83,7 +89,8 @@ impl Apply {
             ));
         }
         let is_dry = self.dry_run != "none";
-        let mut applier = Applier { validate: self.validate, is_dry, namespaces: Vec::new() };
+        let mut applier =
+            Applier { validate: self.validate, is_dry, ownership: self.ownership, namespaces: Vec::new() };
         let note = if is_dry { " (dry run)" } else { "" };
         let (mut all, mut guarded) = (true, Vec::new());
         // As with kubectl, an object that fails to apply does not affect the others.
@@ -150,6 +157,7 @@ fn opt_into_rollback(object: &mut Object) -> bool {
 pub struct Applier {
     validate: Validate,
     is_dry: bool,
+    ownership: Ownership,
     /// The namespaces that a dry run would have created so far.
     namespaces: Vec<String>,
 }
@@ -167,6 +175,7 @@ impl Applied {
             let mut object = object.clone();
             object["status"] = Value::Null;
             object["metadata"]["resourceVersion"] = Value::Null;
+            object["metadata"]["managedFields"] = Value::Null;
             object
         };
         match &self.before {
@@ -179,7 +188,16 @@ impl Applied {
 
 impl Applier {
     pub fn dry() -> Applier {
-        Applier { validate: Validate::Strict, is_dry: true, namespaces: Vec::new() }
+        Applier {
+            validate: Validate::Strict,
+            is_dry: true,
+            ownership: Ownership::default(),
+            namespaces: Vec::new(),
+        }
+    }
+
+    pub fn with(self, ownership: Ownership) -> Applier {
+        Applier { ownership, ..self }
     }
 
     pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
@@ -193,26 +211,38 @@ impl Applier {
             Err(ClientError::Api { code: 404, .. }) => None,
             live => Some(live?),
         };
-        let (method, path, media, body) = match &before {
-            None => {
-                let mut new = plain.clone();
-                new["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{plain}\n"));
-                (Method::POST, kind.path(Some(namespace)), "application/json", new)
-            }
-            Some(live) => {
-                let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
-                let last = last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-                (Method::PATCH, path, "application/strategic-merge-patch+json", patch(kind, &last, &plain))
-            }
-        };
         let validation = match self.validate {
             Validate::Strict => "Strict",
             Validate::Warn => "Warn",
             Validate::Ignore => "Ignore",
         };
         let dry = if self.is_dry { "&dryRun=All" } else { "" };
-        let path = format!("{path}?fieldManager=skein-apply&fieldValidation={validation}{dry}");
-        let answer = client.ask(method, &path, media, body.to_string().into_bytes()).await?;
+        let query = format!("{}&fieldValidation={validation}{dry}", self.ownership.query());
+        let answer = if self.ownership.server_side {
+            self.ownership
+                .apply(client, kind, (&path, &query), &object.value.to_string(), self.is_dry)
+                .await?
+        } else {
+            let (method, path, media, body) = match &before {
+                None => {
+                    let mut new = plain.clone();
+                    new["metadata"]["annotations"][LAST_APPLIED] = json!(format!("{plain}\n"));
+                    (Method::POST, kind.path(Some(namespace)), "application/json", new)
+                }
+                Some(live) => {
+                    let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
+                    let last =
+                        last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
+                    (
+                        Method::PATCH,
+                        path,
+                        "application/strategic-merge-patch+json",
+                        patch(kind, &last, &plain),
+                    )
+                }
+            };
+            client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
+        };
         answer.warnings.iter().for_each(|text| output::warn(text));
         if self.is_dry && before.is_none() && kind.kind == "Namespace" {
             self.namespaces.push(object.name.clone());

@@ -320,6 +320,7 @@ impl CommonOptions {
         if self.dry_run != DryRun::Client {
             let query = if self.dry_run == DryRun::Server { "?dryRun=All" } else { "" };
             object = post(client, kind, &self.scope.namespace, query, &object).await?;
+            api::managed::replace(&mut object, None);
         }
         let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
         match self.output.format {

@@ -10,7 +10,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use similar::TextDiff;
 
-use super::apply::{Applied, Applier, LAST_APPLIED};
+use super::apply::{Applied, Applier, LAST_APPLIED, Ownership};
 use super::files::Files;
 use super::{CommandError, Scope, resources};
 use crate::client::Client;
@@ -28,6 +28,8 @@ pub struct Diff {
     more: Vec<PathBuf>,
     #[command(flatten)]
     scope: Scope,
+    #[command(flatten)]
+    ownership: Ownership,
 }
 
 impl Diff {
@@ -40,11 +42,13 @@ impl Diff {
             let name = self.more.first().filter(|_| self.more.len() == 1).and_then(|name| name.to_str());
             let is_file = |name: &str| [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end));
             let usage = "use 'skein diff CONTAINER' to list a container's changed files, or 'skein diff -f FILE' to compare manifests with the cluster";
-            let name = name.filter(|name| !is_file(name)).ok_or(CommandError::Usage(usage.into()))?;
+            let name = name
+                .filter(|name| !is_file(name) && self.ownership == Ownership::default())
+                .ok_or(CommandError::Usage(usage.into()))?;
             super::containers::diff(client, &self.scope.namespace, name).await?;
             return Ok(0);
         }
-        let (mut applier, mut worst) = (Applier::dry(), 0);
+        let (mut applier, mut worst) = (Applier::dry().with(self.ownership), 0);
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
             let object = match object {
                 Ok(object) => object,

@@ -48,6 +48,9 @@ pub struct Get {
     /// Do not fail if a resource does not exist.
     #[arg(long)]
     ignore_not_found: bool,
+    /// Include metadata.managedFields in JSON and YAML output.
+    #[arg(long)]
+    show_managed_fields: bool,
 }
 
 /// A kind with the requested names; empty means all.
@@ -141,6 +144,13 @@ impl Get {
         }
     }
 
+    fn shown(&self, mut object: Value) -> Value {
+        if !self.show_managed_fields {
+            api::managed::replace(&mut object, None);
+        }
+        object
+    }
+
     fn query(&self, extra: &str) -> String {
         let mut parts = Vec::new();
         if let Some(selector) = &self.selector {
@@ -197,6 +207,9 @@ impl Get {
             Shape::Plain(format) => Ok(*format),
             Shape::Path(template) => Err(template),
         };
+        if format.is_ok() {
+            items = items.into_iter().map(|item| self.shown(item)).collect();
+        }
         let whole = match items.pop() {
             Some(only) if single => only,
             None if single => return Ok(()),
@@ -239,7 +252,9 @@ impl Get {
             Some(format) => {
                 let list = client.get(&format!("{}{}", kind.path(namespace), self.query(&only))).await?;
                 let items = list["items"].as_array().cloned().unwrap_or_default();
-                items.into_iter().for_each(|item| output::raw(&document(&whole(item, kind), format)));
+                items
+                    .into_iter()
+                    .for_each(|item| output::raw(&document(&self.shown(whole(item, kind)), format)));
                 "application/json"
             }
             None => {
@@ -272,7 +287,7 @@ impl Get {
                 since = revision.clone();
             }
             if let Some(format) = documents {
-                output::raw(&document(&object, format));
+                output::raw(&document(&self.shown(object), format));
                 continue;
             }
             if object["columnDefinitions"].as_array().is_some_and(|list| !list.is_empty()) {

@@ -64,6 +64,7 @@ fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
         let mut annotated = pod.clone();
         containers::pin(&mut annotated, digest);
         if annotated != pod {
+            api::managed::system::record(Pod::KIND, &pod, &mut annotated, crate::clock::wall());
             let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
             plans.push(unchanged(&key).put(&key, annotated.to_vec()));
         }

@@ -46,8 +46,9 @@ pub async fn answer(access: &PodAccess, namespace: &str, name: &str, verb: &str,
         if matches!(verb, "start" | "restart") {
             pod_security::check_start(&view, &pod)?;
         }
-        let mut new = pod.without_resource_version();
+        let mut new = pod.clone().without_resource_version();
         change(&mut new);
+        api::managed::system::record(pods(), &pod, &mut new, crate::clock::wall());
         let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
         let plan = plan.put(&target.key(), new.to_vec()).build();
         match access.cluster.store.transact(plan, None).await {

@@ -89,7 +89,9 @@ impl PodTask {
         let entry = view.get(key.as_bytes())?;
         let mut current = decode_object(entry).ok()?.without_resource_version();
         if current.uid() == pod.uid() && containers::stopped(&current).is_none() {
+            let old = current.clone();
             current.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
+            api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
             let write = TransactionBuilder::new()
                 .expect_revision(&key, entry.mod_revision().0)
                 .put(&key, current.to_vec());

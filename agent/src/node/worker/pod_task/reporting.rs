@@ -128,7 +128,9 @@ impl PodTask {
             if is_other || *Pod::of(&current).status().json() == status {
                 return Ok(());
             }
+            let old = current.clone();
             Pod::edit(&mut current).status().set_json(status);
+            api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
             let plan = TransactionBuilder::new()
                 .expect_revision(&key, entry.mod_revision().0)
                 .put(&key, current.to_vec());

@@ -1,0 +1,53 @@
+//! The last steps of a write, which a dry run shares: the size limit and the transaction's conditions.
+
+use api::errors::ApiError;
+use api::{Object, managed};
+use raft_store::limits::VALUE_BYTES;
+use raft_store::{Compare, Expect, Revision, Transaction};
+
+use super::sealed::Opener;
+use super::{Objects, WriteOptions};
+use crate::store::TransactError;
+
+/// The stored form of an object. One that fits only without its managed fields loses them, unless it is applied.
+pub(super) fn encode(
+    opener: &Opener,
+    object: &mut Object,
+    options: WriteOptions,
+) -> Result<Vec<u8>, ApiError> {
+    let mut bytes = opener.seal(object);
+    if bytes.len() > VALUE_BYTES && !options.is_apply && managed::replace(&mut object.0, None).is_some() {
+        bytes = opener.seal(object);
+    }
+    if bytes.len() > VALUE_BYTES { Err(ApiError::TooLarge { limit: VALUE_BYTES }) } else { Ok(bytes) }
+}
+
+impl Objects {
+    /// Applies a transaction. A dry run only checks its conditions against the newest state, and has no revision.
+    pub(super) async fn commit(
+        &self,
+        transaction: Transaction,
+        dry_run: bool,
+    ) -> Result<Option<Revision>, TransactError> {
+        if !dry_run {
+            return self.store.transact(transaction, None).await.map(Some);
+        }
+        let view = self.store.linearizable().await.ok_or(TransactError::NoLeader)?;
+        for (index, Compare { key, expect }) in (0..).zip(transaction.compares) {
+            let entry = view.get(&key.0);
+            let actual = entry.map(|entry| entry.mod_revision());
+            let holds = match expect {
+                Expect::Absent => entry.is_none(),
+                Expect::Present => entry.is_some(),
+                Expect::ModRevision(revision) => actual == Some(revision),
+                Expect::CreateRevision(revision) => {
+                    entry.is_some_and(|entry| entry.create_revision() == revision)
+                }
+            };
+            if !holds {
+                return Err(TransactError::CompareFailed { index, key, actual });
+            }
+        }
+        Ok(None)
+    }
+}

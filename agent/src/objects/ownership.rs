@@ -1,0 +1,160 @@
+//! Field ownership in writes: records the manager of every update, and performs server-side applies.
+
+use std::sync::Arc;
+
+use api::document::Document;
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::managed::{self, Scope, Topology, Writer};
+use api::{Object, idle};
+use raft_store::version;
+use serde_json::Value;
+
+use super::model::Model;
+use super::rules::Rules;
+use super::{FieldValidation, MAX_ATTEMPTS, Objects, Part, Target, WriteOptions, Written, check_identity};
+use crate::access::Attributes;
+use crate::clock;
+
+/// Who owns the fields that a request changes.
+#[derive(Debug, Clone)]
+pub struct Manager {
+    name: Arc<str>,
+    /// The version that the client uses.
+    kind: &'static Kind,
+}
+
+/// A request to the `scale` subresource. A Scale without a count has `None`.
+#[derive(Debug, Clone, Copy)]
+pub enum Scaling {
+    Update(Option<i64>),
+    Apply { replicas: Option<i64>, force: bool },
+}
+
+impl Objects {
+    /// Attributes the writes of objects of this kind to a field manager.
+    pub fn managed_by(&self, name: &str, kind: &'static Kind) -> Objects {
+        Objects { manager: Some(Manager { name: name.into(), kind }), ..self.clone() }
+    }
+
+    /// Older nodes would drop the managed fields.
+    fn is_tracking(&self) -> bool {
+        self.store.view().version() >= version::EXTENSIONS
+    }
+
+    fn require_tracking(&self) -> Result<(), ApiError> {
+        let why = "server-side apply is unavailable until every node is upgraded to this release";
+        self.is_tracking().then_some(()).ok_or_else(|| ApiError::Unavailable(why.into()))
+    }
+
+    fn writer<'a>(&'a self, model: &Model, topology: &'a Topology, part: Part) -> Writer<'a> {
+        let (manager, kind) = match &self.manager {
+            Some(Manager { name, kind }) => (&**name, *kind),
+            None => (managed::system::CONTROLLER, model.kind),
+        };
+        let scope = match part {
+            Part::Main => Scope::Main,
+            Part::Status => Scope::Status,
+            Part::Scale => Scope::Scale,
+            Part::EphemeralContainers => Scope::EphemeralContainers,
+        };
+        Writer { kind, topology, manager, scope, now: clock::wall() }
+    }
+
+    /// Sets the managed fields of a requested object. What admission adds later has no owner, as in Kubernetes.
+    pub(super) fn track(&self, model: &Model, options: WriteOptions, old: Option<&Object>, new: &mut Object) {
+        // These have set the managed fields already.
+        if options.is_apply || options.part == Part::Scale {
+            return;
+        }
+        let is_tracked = old.is_none_or(|old| !managed::of(old).is_empty()) || !managed::of(new).is_empty();
+        let entries = (is_tracked && self.is_tracking()).then(|| {
+            let mut defaulted = new.clone();
+            model.default(&mut defaulted);
+            (Rules::of(model.kind).as_requested)(new, &mut defaulted);
+            self.writer(model, &model.topology(), options.part).update(old, &defaulted)
+        });
+        managed::replace(&mut new.0, entries.flatten());
+    }
+
+    /// `current` with another replica count, for a change of [`Part::Scale`].
+    pub fn scaled(&self, model: &Model, current: &Object, scaling: Scaling) -> Result<Object, ApiError> {
+        let (topology, path) = (model.topology(), ["spec", "replicas"]);
+        let writer = self.writer(model, &topology, Part::Scale);
+        match scaling {
+            Scaling::Update(replicas) => Ok(writer.update_scale(current, &path, replicas.unwrap_or(0))),
+            Scaling::Apply { replicas, force } => {
+                self.require_tracking()?;
+                writer.apply_scale(current, &path, replicas, force)
+            }
+        }
+    }
+
+    /// Server-side apply. Also returns whether it created the object.
+    pub async fn apply(
+        &self,
+        target: Target<'_>,
+        body: Document,
+        force: bool,
+        options: WriteOptions,
+    ) -> Result<(Written, bool), ApiError> {
+        self.require_tracking()?;
+        let model = self.model(target.kind).await?;
+        let (topology, written) = (model.topology(), body.value.clone());
+        let (mut config, mut warnings) = model.decode(body, options.field_validation)?;
+        check_identity(target.kind, target.namespace, Some(target.name), &config)?;
+        topology.restore_nulls(&written, &mut config.0);
+        let options = WriteOptions { is_apply: true, field_validation: FieldValidation::Ignore, ..options };
+        let writer = self.writer(&model, &topology, options.part);
+        let merge = |live: Option<&Object>| {
+            let value = writer.apply(live, &config.0, force)?.0;
+            Ok::<_, ApiError>(Document { value, repeated: Vec::new() })
+        };
+        for _ in 0..MAX_ATTEMPTS {
+            let make = |live: &Object| Ok(model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0);
+            match self.change(target, options, make).await {
+                Err(error) if options.part == Part::Main && error == target.not_found() => {}
+                changed => {
+                    let (object, rules) = (changed?, Rules::of(target.kind));
+                    if options.part == Part::Main {
+                        warnings.extend((rules.warnings)(&object, target.namespace, &self.store.view()));
+                        warnings.extend(idle::warnings(target.kind.type_name, &config.0));
+                    }
+                    return Ok((Written { object, warnings }, false));
+                }
+            }
+            self.check_may_create(target, &config).await?;
+            match self.create(target.kind, target.namespace, merge(None)?, options).await {
+                Err(ApiError::AlreadyExists { .. }) => {}
+                created => {
+                    let created = created?;
+                    warnings.extend(created.warnings);
+                    return Ok((Written { object: created.object, warnings }, true));
+                }
+            }
+        }
+        Err(target.conflict_because("the object keeps being created and deleted; try again"))
+    }
+
+    async fn check_may_create(&self, target: Target<'_>, config: &Object) -> Result<(), ApiError> {
+        if config.name().is_empty() {
+            return Err(ApiError::BadRequest(format!("metadata.name is required to create {}", target.name)));
+        }
+        if !config.uid().is_empty() {
+            return Err(target.conflict_because(&format!("no object with the uid {} exists", config.uid())));
+        }
+        let Some(caller) = &self.caller else { return Ok(()) };
+        let wanted = Attributes::kind("create", target.kind).named(target.namespace, target.name);
+        caller.authorizer.require(&caller.user, &wanted).await
+    }
+}
+
+/// An applied configuration must say what it is for.
+pub fn check_type(api_version: &str, kind: &str, config: &Value) -> Result<(), ApiError> {
+    if config["apiVersion"] == api_version && config["kind"] == kind {
+        return Ok(());
+    }
+    let why =
+        format!("an apply to this path needs an object with apiVersion: {api_version} and kind: {kind}");
+    Err(ApiError::BadRequest(why))
+}

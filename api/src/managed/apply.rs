@@ -1,0 +1,141 @@
+//! Server-side apply: merges a manager's configuration into an object, and detects conflicts with other managers.
+
+use serde_json::Value;
+
+use super::compare::{EMPTY, Zero};
+use super::entries::{Entries, Entry, Operation, Owner};
+use super::set::FieldSet;
+use super::{MAX_DEPTH, Scope, Writer, client_side, merge, system};
+use crate::errors::{ApiError, Cause};
+use crate::object::Object;
+
+/// Owns the fields of an object that was not tracked when it was first applied.
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+
+/// The conflicts that do not fail an apply. The applier takes these fields over.
+pub(super) enum Overrides {
+    All,
+    Only(FieldSet),
+}
+
+impl Writer<'_> {
+    /// The object after applying `config`, with its managed fields. Removed values may remain as nulls.
+    pub fn apply(&self, live: Option<&Object>, config: &Value, force: bool) -> Result<Object, ApiError> {
+        if !config["metadata"]["managedFields"].is_null() {
+            return Err(ApiError::BadRequest("metadata.managedFields must be nil".into()));
+        }
+        let mut entries = self.decode(live.map_or(&[], super::of));
+        if let Some(live) = live.filter(|_| entries.0.is_empty()) {
+            if self.scope == Scope::Status {
+                self.adopt(&mut entries, &live.0);
+            }
+            Writer { scope: Scope::Main, ..*self }.adopt(&mut entries, &live.0);
+        }
+        let is_kubectl = self.manager == client_side::KUBECTL && self.scope == Scope::Main;
+        let overrides = match live {
+            _ if force => Overrides::All,
+            Some(live) if is_kubectl => Overrides::Only(client_side::unchanged_fields(self.topology, live)),
+            _ => Overrides::Only(FieldSet::default()),
+        };
+        let live = live.map_or(&*EMPTY, |live| &live.0);
+        let mut merged = Object(self.merge(&mut entries, live, config, &overrides)?);
+        if entries.0.values().any(|entry| entry.fields.depth() > MAX_DEPTH) {
+            let why =
+                format!("server-side apply supports objects that are nested up to {MAX_DEPTH} levels deep");
+            return Err(ApiError::BadRequest(why));
+        }
+        if is_kubectl {
+            client_side::refresh_annotation(&mut merged, config);
+        }
+        super::replace(&mut merged.0, entries.encode());
+        Ok(merged)
+    }
+
+    /// Starts tracking an existing object.
+    pub(super) fn adopt(&self, entries: &mut Entries, live: &Value) {
+        let writer = Writer { manager: BEFORE_FIRST_APPLY, ..*self };
+        writer.record(entries, writer.compare(&EMPTY, live, Zero::Unset));
+    }
+
+    pub(super) fn merge(
+        &self,
+        entries: &mut Entries,
+        live: &Value,
+        config: &Value,
+        overrides: &Overrides,
+    ) -> Result<Value, ApiError> {
+        let (root, owner, mut repeated) = (&self.topology.0, self.owner(Operation::Apply), Vec::new());
+        let applied = self.in_scope(merge::fields_of(root, config, &mut repeated));
+        if let Some(path) = repeated.first() {
+            let why =
+                format!("the list item {path} occurs more than once; server-side apply needs unique keys");
+            return Err(ApiError::BadRequest(why));
+        }
+        let mut previous = entries.0.remove(&owner).unwrap_or_default();
+        if self.scope == Scope::Main {
+            previous.fields.add(system::take_rollback(entries, self.manager));
+        }
+        let mut merged = live.clone();
+        merge::merge(root, &mut merged, config);
+        if !previous.fields.is_empty() {
+            let mut kept = self.implicitly_kept(live, &previous.fields);
+            kept.add(applied.clone());
+            entries.0.values().for_each(|entry| kept.add(entry.fields.clone()));
+            merge::prune(root, &mut merged, &self.in_scope(previous.fields), Some(&kept));
+        }
+        let changes = self.compare(live, &merged, Zero::Explicit);
+        if let Overrides::Only(allowed) = overrides {
+            let mut contested = changes.changed.clone();
+            contested.subtract(allowed);
+            check_conflicts(entries, &contested)?;
+        }
+        entries.release(&changes.changed);
+        entries.release(&changes.removed);
+        let time = if merged == *live { previous.time } else { Some(self.now) };
+        entries.0.insert(owner, Entry { api_version: self.kind.api_version(), time, fields: applied });
+        Ok(merged)
+    }
+
+    /// Fields without an owner that must not be removed together with their parent: the object's identity, and
+    /// the status that skein's components write.
+    fn implicitly_kept(&self, live: &Value, previous: &FieldSet) -> FieldSet {
+        let mut kept = FieldSet::LEAF.below(&["metadata", "name"]);
+        if self.scope != Scope::Main && self.scope != Scope::Scale {
+            kept.add(merge::fields_of(&self.topology.0, live, &mut Vec::new()));
+            kept.subtract(previous);
+        }
+        kept
+    }
+}
+
+fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiError> {
+    let paths = |entry: &Entry| {
+        let (api_version, fields) = (entry.api_version.clone(), entry.fields.intersection(contested));
+        Entry { api_version, time: None, fields }.into_versioned_fields().paths()
+    };
+    let conflicts = entries.0.iter().map(|(owner, entry)| (owner, paths(entry)));
+    let conflicts: Vec<(&Owner, Vec<String>)> = conflicts.filter(|(_, paths)| !paths.is_empty()).collect();
+    let mut causes = Vec::new();
+    for (owner, paths) in &conflicts {
+        let message = format!("conflict with {owner}");
+        let cause = |field: &String| Cause {
+            reason: "FieldManagerConflict",
+            message: message.clone(),
+            field: field.clone(),
+        };
+        causes.extend(paths.iter().map(cause));
+    }
+    // Programs match Kubernetes' wording.
+    let message = match causes.as_slice() {
+        [] => return Ok(()),
+        [only] => format!("Apply failed with 1 conflict: {}: {}", only.message, only.field),
+        all => {
+            let list = |(owner, paths): &(&Owner, Vec<String>)| {
+                format!("conflicts with {owner}:\n- {}", paths.join("\n- "))
+            };
+            let lists: Vec<String> = conflicts.iter().map(list).collect();
+            format!("Apply failed with {} conflicts: {}", all.len(), lists.join("\n"))
+        }
+    };
+    Err(ApiError::FieldConflict { message, causes })
+}

@@ -1,0 +1,117 @@
+//! The steps of an apply that work on values: lists the fields of a configuration, merges it into an object,
+//! and removes the fields that are no longer wanted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+
+use super::set::{self, FieldSet};
+use super::topology::{Items, Node};
+
+/// The fields that a configuration specifies. The paths of list items whose key is repeated go to `repeated`.
+pub(super) fn fields_of(node: &Node, value: &Value, repeated: &mut Vec<String>) -> FieldSet {
+    let mut found = FieldSet::default();
+    let mut descend = |found: &mut FieldSet, element: String, node: &Node, value: &Value, is_member: bool| {
+        let known = repeated.len();
+        let mut child = fields_of(node, value, repeated);
+        child.is_member |= is_member;
+        if found.child(&element).is_some() {
+            repeated.push(String::new());
+        }
+        repeated[known..].iter_mut().for_each(|path| path.insert_str(0, &set::display(&element)));
+        found.insert(element, child);
+    };
+    match (node, node.fields(), value) {
+        (Node::List(items), _, Value::Array(list)) => {
+            list.iter().for_each(|item| descend(&mut found, items.element(item), &items.item, item, true));
+        }
+        (_, Some(fields), Value::Object(map)) => {
+            for (name, value) in map {
+                // A declared struct is implied by its fields, whereas a map entry is owned like a list item.
+                let is_member = fields.get(name).is_none() || value.as_object().is_some_and(Map::is_empty);
+                descend(&mut found, set::field(name), fields.node(name), value, is_member);
+            }
+        }
+        _ => found.is_member = true,
+    }
+    found
+}
+
+pub(super) fn merge(node: &Node, live: &mut Value, config: &Value) {
+    match (node, node.fields(), live, config) {
+        (Node::List(items), _, Value::Array(live), Value::Array(config)) => {
+            *live = merge_items(items, std::mem::take(live), config);
+        }
+        (_, Some(fields), Value::Object(live), Value::Object(config)) => {
+            for (name, value) in config {
+                merge(fields.node(name), live.entry(name).or_insert(Value::Null), value);
+            }
+        }
+        // Null specifies no entries, which leaves those of other managers.
+        (Node::List(_), _, Value::Array(live), Value::Null) if !live.is_empty() => {}
+        (_, Some(_), Value::Object(live), Value::Null) if !live.is_empty() => {}
+        (_, _, live, config) => *live = config.clone(),
+    }
+}
+
+/// The configuration's items keep its order. Each other item stays ahead of the shared items that followed it.
+fn merge_items(items: &Items, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
+    let wanted: Vec<String> = config.iter().map(|item| items.element(item)).collect();
+    let is_wanted: BTreeSet<&String> = wanted.iter().collect();
+    // The live item for each shared key, or null if there are several.
+    let mut shared: BTreeMap<String, Value> = BTreeMap::new();
+    let mut positions = Vec::new();
+    for item in live {
+        let element = items.element(&item);
+        if is_wanted.contains(&element) {
+            shared.entry(element.clone()).and_modify(|first| *first = Value::Null).or_insert(item);
+            positions.push((element, None));
+        } else {
+            positions.push((element, Some(item)));
+        }
+    }
+    let anchors: Vec<&String> = wanted.iter().filter(|element| shared.contains_key(*element)).collect();
+    let (mut anchors, mut positions) = (anchors.into_iter().peekable(), positions.into_iter().peekable());
+    let mut merged = Vec::new();
+    for (element, config) in wanted.iter().zip(config) {
+        while let Some((_, item)) = positions.next_if(|(at, _)| anchors.peek() != Some(&at)) {
+            merged.extend(item);
+        }
+        anchors.next_if_eq(&element);
+        let mut item = shared.remove(element).unwrap_or_default();
+        merge(&items.item, &mut item, config);
+        merged.push(item);
+    }
+    merged.extend(positions.filter_map(|(_, item)| item));
+    merged
+}
+
+/// Removes the fields in `previous` that are not in `kept`. A container that loses all its content becomes null.
+pub(super) fn prune(node: &Node, value: &mut Value, previous: &FieldSet, kept: Option<&FieldSet>) {
+    let stays = |element: &str, node: &Node, value: &mut Value, is_declared: bool| {
+        let Some(previous) = previous.child(element) else { return true };
+        let kept = kept.and_then(|kept| kept.child(element));
+        let holds = |set: &FieldSet| set.is_member || is_declared;
+        let stays = !holds(previous) || kept.is_some_and(holds);
+        if stays {
+            prune(node, value, previous, kept);
+        }
+        stays
+    };
+    let is_emptied = match (node, node.fields(), &mut *value) {
+        (Node::List(items), _, Value::Array(list)) if !list.is_empty() => {
+            list.retain_mut(|item| stays(&items.element(item), &items.item, item, false));
+            list.is_empty()
+        }
+        (_, Some(fields), Value::Object(map)) if !map.is_empty() => {
+            map.retain(|name, value| {
+                stays(&set::field(name), fields.node(name), value, fields.get(name).is_some())
+            });
+            map.is_empty()
+        }
+        _ => false,
+    };
+    if is_emptied {
+        *value = Value::Null;
+    }
+}

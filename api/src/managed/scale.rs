@@ -1,0 +1,85 @@
+//! Ownership through the `scale` subresource, which sees only the replica count and its owners.
+
+use serde_json::{Value, json};
+
+use super::Writer;
+use super::apply::Overrides;
+use super::compare::Zero;
+use super::entries::{Entries, Entry};
+use super::set::FieldSet;
+use super::topology::{Node, Topology};
+use crate::errors::ApiError;
+use crate::object::Object;
+
+const REPLICAS: &[&str] = &["spec", "replicas"];
+
+/// A Scale omits zero, so scaling to zero leaves the count without an owner.
+fn document(replicas: i64) -> Value {
+    if replicas == 0 { json!({"spec": {}}) } else { json!({"spec": {"replicas": replicas}}) }
+}
+
+fn replicas_at(object: &Value, path: &[&str]) -> i64 {
+    path.iter().fold(object, |value, name| &value[name]).as_i64().unwrap_or(0)
+}
+
+impl Writer<'_> {
+    /// `object` with a new replica count at `path`, as after an update of its Scale.
+    pub fn update_scale(&self, object: &Object, path: &[&str], replicas: i64) -> Object {
+        let (all, mut owners) = self.replica_owners(object, path);
+        if !owners.0.is_empty() {
+            let writer = Writer { topology: &Topology(Node::Untyped), ..*self };
+            let before = document(replicas_at(&object.0, path));
+            writer.record(&mut owners, writer.compare(&before, &document(replicas), Zero::Unset));
+        }
+        scaled(object, path, replicas, all, owners)
+    }
+
+    /// `object` after applying a Scale that has this count, or none.
+    pub fn apply_scale(
+        &self,
+        object: &Object,
+        path: &[&str],
+        replicas: Option<i64>,
+        force: bool,
+    ) -> Result<Object, ApiError> {
+        let (mut all, mut owners) = self.replica_owners(object, path);
+        if all.0.is_empty() {
+            Writer { scope: super::Scope::Main, ..*self }.adopt(&mut all, &object.0);
+            all.release(&FieldSet::LEAF.below(path));
+        }
+        let writer = Writer { topology: &Topology(Node::Untyped), ..*self };
+        let live = document(replicas_at(&object.0, path));
+        if owners.0.is_empty() {
+            writer.adopt(&mut owners, &live);
+        }
+        let config = replicas.map_or_else(|| json!({}), |replicas| json!({"spec": {"replicas": replicas}}));
+        let overrides = if force { Overrides::All } else { Overrides::Only(FieldSet::default()) };
+        let merged = writer.merge(&mut owners, &live, &config, &overrides)?;
+        Ok(scaled(object, path, replicas_at(&merged, REPLICAS), all, owners))
+    }
+
+    /// All entries, and those of the Scale.
+    fn replica_owners(&self, object: &Object, path: &[&str]) -> (Entries, Entries) {
+        let all = self.decode(super::of(object));
+        let owners =
+            all.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
+                let (api_version, fields) = (entry.api_version.clone(), FieldSet::LEAF.below(REPLICAS));
+                (owner.clone(), Entry { api_version, time: entry.time, fields })
+            });
+        let owners = Entries(owners.collect());
+        (all, owners)
+    }
+}
+
+fn scaled(object: &Object, path: &[&str], replicas: i64, mut all: Entries, owners: Entries) -> Object {
+    all.release(&FieldSet::LEAF.below(path));
+    for (owner, owned) in owners.0.into_iter().filter(|(_, entry)| entry.fields.at(REPLICAS).is_some()) {
+        let entry = all.0.entry(owner).or_default();
+        (entry.api_version, entry.time) = (owned.api_version, owned.time);
+        entry.fields.add(FieldSet::LEAF.below(path));
+    }
+    let mut new = object.clone();
+    new.set(path, json!(replicas));
+    super::replace(&mut new.0, all.encode());
+    new
+}

@@ -1,0 +1,79 @@
+//! Ownership of the fields that skein's controllers and agents write directly to the store.
+//!
+//! They own what they change in an object's metadata and specification. Status fields are only taken from their
+//! previous owners, so that the frequent status writes add no entry.
+
+use jiff::Timestamp;
+
+use super::compare::Zero;
+use super::entries::{Entries, Operation};
+use super::set::FieldSet;
+use super::{MAX_MANAGER_BYTES, Scope, Topology, Writer, except};
+use crate::kinds::Kind;
+use crate::object::Object;
+
+pub const CONTROLLER: &str = "skein-controller";
+pub const AUTOSCALER: &str = "skein-autoscaler";
+const ROLLBACK: &str = "skein-rollback";
+
+/// Sets the managed fields of `new`, which replaces `old`. Returns whether they differ from those that it had.
+pub fn record(kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bool {
+    record_as(CONTROLLER, kind, old, new, now)
+}
+
+/// Like [`record`], for an automatic rollback of a pod template. The restored fields are held for the manager
+/// that last applied the template, so that its next apply can change or remove them without a conflict.
+pub fn record_rollback(kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bool {
+    let entries = Entries::decode(super::of(old), &Topology::of(kind).0);
+    let appliers = entries.0.iter().filter(|(owner, entry)| {
+        owner.operation == Operation::Apply && entry.fields.at(&["spec", "template"]).is_some()
+    });
+    let applier = appliers.max_by_key(|(_, entry)| entry.time).map(|(owner, _)| owner.manager.as_str());
+    record_as(&applier.map_or_else(|| ROLLBACK.into(), rollback_manager), kind, old, new, now)
+}
+
+fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Timestamp) -> bool {
+    let stored = super::of(old);
+    if stored.is_empty() {
+        return super::replace(&mut new.0, None).is_some();
+    }
+    let is_status_owned = stored.iter().any(|entry| entry["fieldsV1"].get("f:status").is_some());
+    if !is_status_owned && except(&old.0, &["status"]).eq(except(&new.0, &["status"])) {
+        return false;
+    }
+    let writer = Writer { kind, topology: &Topology::of(kind), manager, scope: Scope::Main, now };
+    let mut entries = writer.decode(stored);
+    if !entries.0.is_empty() {
+        writer.record(&mut entries, writer.compare(&old.0, &new.0, Zero::Unset));
+    }
+    if is_status_owned {
+        let status = Writer { scope: Scope::Status, ..writer }.compare(&old.0, &new.0, Zero::Unset);
+        for mut fields in [status.changed, status.removed] {
+            entries.release(&fields.take(&["status"]).below(&["status"]));
+        }
+    }
+    let entries = entries.encode();
+    let differs = entries.as_ref() != new.0["metadata"].get("managedFields");
+    super::replace(&mut new.0, entries);
+    differs
+}
+
+fn rollback_manager(applier: &str) -> String {
+    let mut name = format!("{ROLLBACK}:{applier}");
+    while name.len() > MAX_MANAGER_BYTES {
+        name.pop();
+    }
+    name
+}
+
+/// Removes and returns the fields that a rollback holds for this manager.
+pub(super) fn take_rollback(entries: &mut Entries, applier: &str) -> FieldSet {
+    let (name, mut held) = (rollback_manager(applier), FieldSet::default());
+    entries.0.retain(|owner, entry| {
+        if owner.manager == name {
+            held.add(std::mem::take(&mut entry.fields));
+        }
+        owner.manager != name
+    });
+    held
+}

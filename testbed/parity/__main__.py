@@ -11,7 +11,9 @@ from pathlib import Path
 
 import cases
 import differences
+import markers
 import reference
+import sequences
 from cases import Case, CaseError
 from differences import Known
 from normalize import Normalizer
@@ -38,7 +40,7 @@ def run(case: Case, skein: Server, peer: Server) -> list[str] | CaseError:
     return [
         f"{case.name}#{number} {line}".replace(namespace, "${namespace}")
         for number, (step, our, their) in enumerate(zip(case.steps, ours, theirs, strict=True), 1)
-        for line in differences.between(left.response(our), right.response(their), step.compare)
+        for line in differences.between(left.response(our), right.response(their), step.compared(their["status"]))
     ]
 
 
@@ -48,6 +50,7 @@ def check(selected: list[Case], known: list[Known], skein: Server, peer: Server,
         results = list(threads.map(lambda case: run(case, skein, peer), selected))
     errors = [result for result in results if isinstance(result, CaseError)]
     found = [line for result in results if isinstance(result, list) for line in result]
+    found += markers.differences(peer) if complete else []
     played = [case.name for case, result in zip(selected, results, strict=True) if isinstance(result, list)]
     listed = {line: [entry for entry in known if entry.matches(line)] for line in found}
     unlisted = [line for line in found if not listed[line]]
@@ -75,10 +78,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="parity", description=__doc__)
     parser.add_argument("prefixes", nargs="*", metavar="TOPIC[/CASE]", help="run only the cases whose names start with this")
     parser.add_argument("--shell", action="store_true", help="keep both servers running and open a shell")
+    parser.add_argument("--seeds", type=int, default=4, help="the number of random sequences for each kind")
     arguments = parser.parse_args()
     if "KUBECONFIG" not in os.environ:
         parser.error("KUBECONFIG is not set: run `make parity`")
-    everything = cases.load(HERE / "cases")
+    everything = cases.load(HERE / "cases") + sequences.load(HERE / "sequences.yaml", range(arguments.seeds))
     known = [entry for name in LISTS for entry in differences.load(HERE / name)]
     for prefix in arguments.prefixes:
         if not any(case.name.startswith(prefix) for case in everything):

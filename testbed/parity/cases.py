@@ -35,7 +35,7 @@ class Step:
     content_type: str = "application/json"
     headers: dict[str, Json] = field(default_factory=dict)
     identity: Json = "admin"
-    status: int | None = None
+    status: int | list[int] | None = None
     retry: bool = False
     save: str | None = None
     events: int | None = None
@@ -43,7 +43,13 @@ class Step:
     compare: list[str] | None = None
 
     def expects(self, status: Json) -> bool:
+        if isinstance(self.status, list):
+            return status in self.status
         return status == self.status if self.status else status in range(200, 300)
+
+    def compared(self, status: Json) -> list[str] | None:
+        """A step that allows several outcomes is not about the wording of validation errors."""
+        return [] if isinstance(self.status, list) and status == 422 else self.compare
 
     def request(self, variables: dict[str, Json]) -> Request:
         """Raises LookupError if it uses a value that an earlier response lacks."""
@@ -110,11 +116,11 @@ def load(directory: Path) -> list[Case]:
         for key, steps in yaml.safe_load(text).items():
             if not key.startswith("."):
                 name = f"{file.stem}/{key}"
-                cases.append(Case(name, [_step(name, step) for step in (steps if isinstance(steps, list) else [steps])]))
+                cases.append(Case(name, [parse_step(name, step) for step in (steps if isinstance(steps, list) else [steps])]))
     return cases
 
 
-def _step(case: str, written: dict[str, Any]) -> Step:
+def parse_step(case: str, written: dict[str, Any]) -> Step:
     methods = [key for key in written if key in METHODS]
     if len(methods) != 1:
         raise CaseError(f"{case}: a step needs exactly one of {', '.join(sorted(METHODS))}")

@@ -1,15 +1,5 @@
 # Where skein differs from kube-apiserver and should not. Remove the lines together with the defect. The format is that of intended.yaml.
 
-- reason: A dry run of a create succeeds although the name is taken.
-  differences: |
-    dry-run/create-existing#2 status: 201 != 409
-
-- reason: A dry run of a create returns a resourceVersion.
-  differences: |
-    defaults/* body.metadata.resourceVersion: "<version of #1>" != absent
-    dry-run/create#1 body.metadata.resourceVersion: "<version of #1>" != absent
-    dry-run/service#1 body.metadata.resourceVersion: "<version of #1>" != absent
-
 - reason: A finalizer can be added to an object that is being deleted.
   differences: |
     objects/finalizer-added-during-deletion#3 status: 200 != 422
@@ -107,8 +97,6 @@
 
 - reason: Invalid options and invalid results of a patch get 400 instead of 422.
   differences: |
-    dry-run/bad-value#1 status: 400 != 422
-    field-validation/bad-value#1 status: 400 != 422
     field-validation/patch#3 status: 400 != 422
     lists/match-without-version#1 status: 400 != 422
     patches/wrong-type#2 status: 400 != 422
@@ -169,12 +157,6 @@
     discovery/core#1 body.resources[*/proxy].kind: "*" != "*ProxyOptions"
     discovery/aggregated#1 body.*.subresources[proxy].responseKind.kind: "*" != "*ProxyOptions"
     discovery/groups#1 body.groups order: *
-
-- reason: Server-side apply and managedFields are not implemented.
-  differences: |
-    * body*.metadata.managedFields: absent != [*]
-    access/*#2 body.metadata: absent != {"managedFields": [*]}
-    patches/apply#1 status: 415 != 201
 
 - reason: A SelfSubjectReview lacks its metadata.
   differences: |

@@ -15,6 +15,8 @@ TIME = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
 SUFFIX = r"[bcdfghjklmnpqrstvwxz2456789]{5}"
 VERSION = "<version of #{step}>"
 NODE_PORTS = range(30000, 32768)
+# Their writes race with those of a case, and skein does not record the owners of its statuses.
+CONTROLLERS = "kube-controller-manager", "kube-apiserver", "skein-controller", "skein-autoscaler"
 # The end of a field's path, the form of its value, and its placeholder.
 RULES = [
     (r"(\.uid|[./]controller-uid)", UID, "<uid of #{step}>"),
@@ -61,6 +63,11 @@ class Normalizer:
             fields = assign(value, "metadata.resourceVersion", "<version>")
         assert isinstance(fields, dict)
         result: Json = {key: self._value(f"{path}.{key}", fields[key]) for key in sorted(fields)}
+        if isinstance(entries := get(result, "managedFields"), list):
+            result = assign(result, "managedFields", _by_manager(entries) or None)
+        if isinstance(causes := get(result, "causes"), list) and get(causes, "0.reason") == "FieldManagerConflict":
+            # kube-apiserver lists the managers in random order.
+            result = assign(result, "causes", sorted(causes, key=lambda cause: str(get(cause, "message"))))
         prefix, name = value.get("generateName"), value.get("name")
         if isinstance(prefix, str) and isinstance(name, str) and re.fullmatch(re.escape(prefix[:58]) + SUFFIX, name):
             result = assign(result, "name", name[:-5] + self._remember("<suffix of #{step}>", name))
@@ -88,6 +95,13 @@ class Normalizer:
                 text += "'"
             self._placeholders[placeholder, value] = text
         return self._placeholders[placeholder, value]
+
+
+def _by_manager(entries: list[Json]) -> dict[str, Json]:
+    """The order of the entries depends on the second in which each was written."""
+    identity = "manager", "operation", "apiVersion", "subresource"
+    ours = (entry for entry in entries if get(entry, "manager") not in CONTROLLERS)
+    return {"/".join(str(part) for key in identity if (part := get(entry, key))): entry for entry in ours}
 
 
 def _placeholder(path: str, value: Json) -> str | None:

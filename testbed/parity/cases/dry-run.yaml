@@ -18,3 +18,13 @@ delete:
   - GET: v1/configmaps/a
 service: {POST: "v1/services?dryRun=All", body: {kind: Service, metadata: {name: a}, spec: {ports: [{port: 80}]}}}
 bad-value: {<<: *create, POST: "v1/configmaps?dryRun=Some", status: 422}
+bad-value-of-delete:
+  - *create
+  - {DELETE: "v1/configmaps/a?dryRun=Some", status: 422}
+  - {DELETE: v1/configmaps/a, body: {dryRun: [Some]}, status: 422}
+  - GET: v1/configmaps/a
+delete-with-finalizer:
+  - {<<: *create, set: {metadata.finalizers: [a.test/a]}}
+  - DELETE: v1/configmaps/a?dryRun=All
+  - {DELETE: v1/configmaps/a, body: {dryRun: [All], preconditions: {uid: other}}, status: 409, compare: []}
+  - GET: v1/configmaps/a

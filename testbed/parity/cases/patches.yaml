@@ -40,4 +40,3 @@ strategic-lists:
   - {<<: *strategic, set: {spec.template.spec.containers: [{name: a, $setElementOrder/env: [{name: B}, {name: A}]}]}}
   - {<<: *strategic, set: {spec.strategy: {$retainKeys: [type], type: Recreate}}}
   - {<<: *strategic, set: {spec.template.spec.containers: [{image: "a:2"}]}, status: 500}
-apply: {PATCH: "v1/configmaps/a?fieldManager=a", type: apply, body: {kind: ConfigMap, metadata: {name: a}}}

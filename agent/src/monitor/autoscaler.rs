@@ -57,7 +57,7 @@ fn workload(view: &View, autoscaler: &Object) -> Option<(Object, Vec<Object>)> {
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
     let key = keys::object(target_kind(autoscaler)?, autoscaler.namespace(), name);
     let workload = decode_object(view.get(key.as_bytes())?).ok()?;
-    let selector = LabelSelector::from_object(Workload::of(&workload).spec().selector().json()).ok()?;
+    let selector = LabelSelector::of_workload(&workload).ok()?;
     let prefix = keys::prefix(Pod::KIND, Some(autoscaler.namespace()));
     let pods = view
         .prefix(prefix.as_bytes(), None)
@@ -119,10 +119,11 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
                 name: autoscaler.name(),
             };
             let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
+            let mut updated = decision.updated.without_resource_version();
+            // They may have changed since the autoscaler was read.
+            updated.edit_meta().annotations().remove();
             // The next pass repeats a failed write.
-            let _ = objects
-                .change(target, options, |_| Ok(decision.updated.clone().without_resource_version()))
-                .await;
+            let _ = objects.change(target, options, |_| Ok(updated.clone())).await;
         }
     }
 }

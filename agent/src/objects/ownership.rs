@@ -70,7 +70,10 @@ impl Objects {
         let is_tracked = old.is_none_or(|old| !managed::of(old).is_empty()) || !managed::of(new).is_empty();
         let entries = (is_tracked && self.is_tracking()).then(|| {
             let mut defaulted = new.clone();
-            model.default(&mut defaulted);
+            match old {
+                Some(old) => model.default_update(old, &mut defaulted),
+                None => model.default(&mut defaulted),
+            }
             (Rules::of(model.kind).as_requested)(new, &mut defaulted);
             self.writer(model, &model.topology(), options.part).update(old, &defaulted)
         });
@@ -106,10 +109,8 @@ impl Objects {
         topology.restore_nulls(&written, &mut config.0);
         let options = WriteOptions { is_apply: true, field_validation: FieldValidation::Ignore, ..options };
         let writer = self.writer(&model, &topology, options.part);
-        let merge = |live: Option<&Object>| {
-            let value = writer.apply(live, &config.0, force)?.0;
-            Ok::<_, ApiError>(Document { value, repeated: Vec::new() })
-        };
+        let merge =
+            |live: Option<&Object>| writer.apply(live, &config.0, force).map(|new| Document::from(new.0));
         for _ in 0..MAX_ATTEMPTS {
             let make = |live: &Object| Ok(model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0);
             match self.change(target, options, make).await {

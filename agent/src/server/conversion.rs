@@ -23,7 +23,10 @@ pub async fn answer(
     request: Request<Incoming>,
 ) -> Reply {
     let is_stream = resource.name.is_none() || Query::parse(request.uri().query()).is_true("watch");
-    if request.method() == Method::GET && is_stream && !accept.table {
+    let deletes_all = resource.name.is_none() && request.method() == Method::DELETE;
+    if (request.method() == Method::GET && is_stream)
+        || (deletes_all && resource.kind.verbs.contains(&"deletecollection"))
+    {
         // Lists and watches convert each object as they send it.
         return resources::answer(objects, resource, accept, request).await;
     }
@@ -32,7 +35,7 @@ pub async fn answer(
     let resource = Resource { kind: newer, ..resource };
     let (name, method) = (resource.name.as_deref(), request.method().clone());
     let (code, written) = match (name, method) {
-        (None, Method::POST) => (201, create(write?, &resource, request).await?),
+        (None, Method::POST) => (201, create(write?, asked, &resource, request).await?),
         (Some(name), Method::PATCH) if write.as_ref().is_ok_and(|write| write.options.is_apply) => {
             apply(write?, asked, &resource, name, request).await?
         }
@@ -54,12 +57,13 @@ pub async fn answer(
 
 async fn create(
     Write { objects, options, .. }: Write,
+    asked: &'static Kind,
     resource: &Resource,
     request: Request<Incoming>,
 ) -> Result<Written, ApiError> {
     let media = http::content_type(&request);
     let mut body = Document::from_body(&media, &http::body(request).await?)?;
-    body.value = older::renewed(body.value, None);
+    body.value = older::renewed(asked, body.value, None)?;
     let namespace = resource.namespace.as_deref().unwrap_or_default();
     objects.create(resource.kind, namespace, body, options).await
 }
@@ -73,7 +77,7 @@ async fn apply(
 ) -> Result<(u16, Written), ApiError> {
     let mut config = write_options::configuration(request).await?;
     check_type(&asked.api_version(), asked.kind, &config.value)?;
-    config.value = older::renewed(config.value, None);
+    config.value = older::renewed(asked, config.value, None)?;
     let (written, is_new) = objects.apply(target(resource, name), config, force, options).await?;
     Ok((if is_new { 201 } else { 200 }, written))
 }
@@ -98,8 +102,8 @@ async fn change(
             value = older::aged(current.0.clone());
             patch::apply(asked, name, format, &body.value, &mut value)?;
         }
-        let value = older::renewed(value, Some(&current.0));
-        let document = Document { value, repeated: body.repeated.clone() };
+        let value = older::renewed(asked, value, Some(&current.0))?;
+        let document = body.with_value(value);
         let (object, found) = decoded(resource.kind, document, options.field_validation)?;
         warnings = found;
         Ok(object)

@@ -10,17 +10,24 @@ use super::MAX_MANAGER_BYTES;
 use super::set::FieldSet;
 use super::topology::Node;
 use crate::duration::rfc3339;
+use crate::older::event;
 
 /// Older updates are merged into one entry of this manager.
 const ANCIENT: &str = "ancient-changes";
 const MAX_UPDATES: usize = 10;
 
-/// The fields that another version of a built-in kind names differently: the version, the stored path and its
-/// own path. All versions of a custom kind have the same paths.
-const RENAMED: &[(&str, &[&str], &[&str])] = &[
-    ("autoscaling/v1", &["spec", "metrics"], &["spec", "targetCPUUtilizationPercentage"]),
-    ("autoscaling/v1", &["status", "currentMetrics"], &["status", "currentCPUUtilizationPercentage"]),
-];
+/// The fields that another version of a built-in kind names differently, as their stored path and their path in
+/// that version. All versions of a custom kind have the same paths.
+fn renamed(api_version: &str) -> Vec<[Vec<&'static str>; 2]> {
+    match api_version {
+        "autoscaling/v1" => vec![
+            [vec!["spec", "metrics"], vec!["spec", "targetCPUUtilizationPercentage"]],
+            [vec!["status", "currentMetrics"], vec!["status", "currentCPUUtilizationPercentage"]],
+        ],
+        "events.k8s.io/v1" => event::RENAMED.map(|(stored, own)| [vec![stored], vec![own]]).into(),
+        _ => Vec::new(),
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {
@@ -66,7 +73,7 @@ impl fmt::Display for Owner {
 impl Entry {
     /// The fields with the paths of the entry's own version.
     pub fn into_versioned_fields(mut self) -> FieldSet {
-        for (_, stored, own) in RENAMED.iter().filter(|(version, ..)| *version == self.api_version) {
+        for [stored, own] in &renamed(&self.api_version) {
             let moved = self.fields.take(stored);
             self.fields.add(moved.below(own));
         }
@@ -141,7 +148,7 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
         _ => return None,
     };
     let mut fields = value.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::decode)?;
-    for (_, stored, own) in RENAMED.iter().filter(|(version, ..)| *version == api_version) {
+    for [stored, own] in &renamed(api_version) {
         let moved = fields.take(own);
         fields.add(moved.below(stored));
     }

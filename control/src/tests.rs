@@ -17,6 +17,7 @@ mod garbage;
 mod indexed_jobs;
 mod job_counts;
 mod jobs;
+mod ownership;
 mod placement;
 mod planning_time;
 mod pod_security;

@@ -139,6 +139,8 @@ mod scenario_drills;
 mod scheduling;
 #[path = "cluster/secrets.rs"]
 mod secrets;
+#[path = "cluster/server_side_apply.rs"]
+mod server_side_apply;
 #[path = "cluster/service_accounts.rs"]
 mod service_accounts;
 #[path = "cluster/services.rs"]

@@ -1,6 +1,9 @@
 //! Traefik, Prometheus and Patroni use the API from pods with their tokens, while the database's node is killed.
 //! `scripts/setup.sh programs` installs them.
 
+#[path = "programs/helm.rs"]
+mod helm;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

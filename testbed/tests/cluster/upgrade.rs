@@ -20,6 +20,7 @@ use testbed::{Bed, BedConfig, images};
 
 use crate::leaks::traces;
 use crate::released::holds;
+use crate::server_side_apply;
 use crate::world::{World, app, pod};
 
 /// Cluster version 3. It has no Jobs, StatefulSets, `skein run` or `skein upgrade`, and takes a node without an agent for dead.
@@ -397,6 +398,37 @@ fn from_1b41fc6_kubeconfigs_work_until_revoked() {
 #[test]
 fn from_ab0409d_kubeconfigs_work_until_revoked() {
     credentials::kubeconfigs_work_until_revoked(SECOND);
+}
+
+#[test]
+fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
+    let world = released(SECOND);
+    for name in ["by-kubectl", "by-skein"] {
+        server_side_apply::apply_client_side(&world, name, "skein");
+    }
+    upgrade(&world, 0, false);
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let created =
+        world.api(0).post(maps, &json!({"metadata": {"name": "mixed"}, "data": {"k": "1"}})).unwrap();
+    assert_eq!(created["metadata"].get("managedFields"), None);
+    let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"k": "2"}}).to_string();
+    let apply = || {
+        world.api(0).ask(
+            "PATCH",
+            &format!("{maps}/mixed?fieldManager=a"),
+            "application/apply-patch+yaml",
+            &config,
+        )
+    };
+    assert!(apply().unwrap_err().to_string().contains("until every node is upgraded"));
+    (1..HOSTS).for_each(|index| upgrade(&world, index, false));
+    world.until("the version is raised", || {
+        world.status(0).is_some_and(|status| status["version"]["cluster"] == 5)
+    });
+    assert!(apply().unwrap_err().to_string().contains("before-first-apply"));
+    world.write_kubeconfig();
+    server_side_apply::assert_migrates(&world, "by-kubectl", "kubectl --kubeconfig /srv/kubeconfig");
+    server_side_apply::assert_migrates(&world, "by-skein", "skein");
 }
 
 #[test]

@@ -235,7 +235,7 @@ pub enum Include {
 }
 
 /// A row of the table.
-pub fn row(kind: &Kind, object: &Object, now: Timestamp, include: Include) -> Value {
+pub fn row(kind: &Kind, cells: Vec<Value>, object: &Object, include: Include) -> Value {
     let carried = match include {
         Include::None => Value::Null,
         Include::Metadata => json!({
@@ -243,12 +243,11 @@ pub fn row(kind: &Kind, object: &Object, now: Timestamp, include: Include) -> Va
         }),
         Include::Object => crate::older::in_version_of(kind, object.clone()).0,
     };
-    json!({"cells": (kind.cells)(object, now), "object": carried})
+    json!({"cells": cells, "object": carried})
 }
 
 /// A whole table.
-pub fn table(kind: &Kind, rows: Vec<Value>, metadata: Value, with_definitions: bool) -> Value {
-    let definitions = if with_definitions { definitions(kind) } else { json!([]) };
+pub fn table(definitions: Value, rows: Vec<Value>, metadata: Value) -> Value {
     json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": metadata, "columnDefinitions": definitions, "rows": rows})
 }
 

@@ -1,3 +1,9 @@
 //! Custom resources: the schemas and validation rules of their definitions.
 //!
 //! The crate does no I/O.
+
+pub mod columns;
+pub mod conversion;
+pub mod definition;
+mod rules;
+pub mod schema;

@@ -52,6 +52,7 @@
 - reason: Defaults are missing.
   differences: |
     defaults/pod-host-network#1 body.spec.containers[a].ports[0].hostPort: absent != 80
+    defaults/daemon-set#1 body.metadata.managedFields.*.f:metadata: absent != {*deprecated.daemonset*}
     defaults/daemon-set#1 body.metadata.annotations: absent != {"deprecated.daemonset.template.generation": "1"}
     defaults/stateful-set#1 body.spec.volumeClaimTemplates[a].apiVersion: absent != "v1"
     defaults/stateful-set#1 body.spec.volumeClaimTemplates[a].kind: absent != "PersistentVolumeClaim"
@@ -169,7 +170,6 @@
 - reason: These groups, resources and subresources are not served.
   differences: |
     discovery/groups#1 body.groups[admissionregistration.k8s.io]: absent != {*}
-    discovery/groups#1 body.groups[apiextensions.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[apiregistration.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[certificates.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[flowcontrol.apiserver.k8s.io]: absent != {*}

@@ -36,6 +36,7 @@
     validation/pod-several-mistakes#1 body.details.causes[metadata.name].message: "*" != "*"
     conflicts/immutable-priority#2 body*.message: "*" != "*"
     conflicts/immutable-role-ref#2 body*.message: "*" != "*"
+    custom-resources/* body*.message: "*" != "*"
     rbac/escalation#* body.message: "*" != "*"
     rbac/invalid-bindings#* body.message: "RoleBinding *" != "RoleBinding.rbac*"
     access/admin#2 body.status.reason: "administrators have full access" != absent
@@ -129,3 +130,34 @@
 - reason: skein warns about security settings and volume types that it does not implement.
   differences: |
     pod-security/checks#* warnings: ["299 - \"spec.* this release*"] != []
+
+- reason: Nothing reads these details of custom kinds.
+  differences: |
+    custom-resources/* body.resources[*].storageVersionHash: absent != "*"
+    custom-* body.metadata.continue: absent != ""
+    custom-resources/tables#4 body.columnDefinitions[*].description: "*" != "*"
+    custom-resources/refused-writes#5 body.details.kind: "Widget" != "widgets"
+    custom-resources/two-storage-versions#1 body.details.causes[status.storedVersions]: absent != {*}
+
+- reason: An apply with a wrong type or a repeated key is the client's mistake, and its unknown fields follow fieldValidation.
+  differences: |
+    apply/untypable#* status: 400 != 500
+    apply/untypable#4 status: 201 != 500
+
+- reason: Reviews and token requests are not stored, so their fields have no owners.
+  differences: |
+    access/*#2 body.metadata: absent != {"managedFields": *}
+    access/service-account-token#1 body.metadata.managedFields: absent != {*}
+    service-accounts/* body.metadata.managedFields: absent != {"parity/Update/authentication.k8s.io/v1/token": *}
+
+- reason: Field ownership follows the stored version's schema, in which this reference is not atomic.
+  differences: |
+    apply/older-version#* body.metadata.managedFields.*.f:scaleTargetRef.f:*: {} != absent
+
+- reason: The creator of an object also owns the required fields that default to zero.
+  differences: |
+    scheduling/class-without-value#1 body.metadata.managedFields.*.f:value: {} != absent
+
+- reason: skein warns that a service account's list of Secrets has no effect.
+  differences: |
+    sequences/service-account-* warnings: ["*secrets has no effect*"] != []

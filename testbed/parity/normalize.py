@@ -61,8 +61,11 @@ class Normalizer:
         version = get(value, "metadata.resourceVersion")
         if ("items" in value or "rows" in value) and isinstance(version, str) and version.isdigit():
             fields = assign(value, "metadata.resourceVersion", "<version>")
+        # Other cases define groups of their own at any moment.
+        if value.get("kind") == "APIGroupList" and isinstance(groups := value.get("groups"), list):
+            fields = assign(value, "groups", [group for group in groups if not str(get(group, "name")).startswith("parity-")])
         assert isinstance(fields, dict)
-        result: Json = {key: self._value(f"{path}.{key}", fields[key]) for key in sorted(fields)}
+        result: Json = {self._key(key): self._value(f"{path}.{key}", fields[key]) for key in sorted(fields)}
         if isinstance(entries := get(result, "managedFields"), list):
             result = assign(result, "managedFields", _by_manager(entries) or None)
         if isinstance(causes := get(result, "causes"), list) and get(causes, "0.reason") == "FieldManagerConflict":
@@ -72,6 +75,10 @@ class Normalizer:
         if isinstance(prefix, str) and isinstance(name, str) and re.fullmatch(re.escape(prefix[:58]) + SUFFIX, name):
             result = assign(result, "name", name[:-5] + self._remember("<suffix of #{step}>", name))
         return self._table(result) if value.get("kind") == "Table" else result
+
+    def _key(self, key: str) -> str:
+        """Managed fields name an owner reference by its uid."""
+        return re.sub(UID, lambda uid: self._remember("<uid of #{step}>", uid[0]), key) if key.startswith("k:") else key
 
     def _table(self, table: Json) -> Json:
         columns, rows = get(table, "columnDefinitions"), get(table, "rows")

@@ -99,3 +99,60 @@ deployment:
       - {spec: {template: {spec: {containers: [{name: a, resources: {limits: {cpu: "2", memory: 1Gi}}}]}}}}
     - - {spec: {template: {spec: {containers: [{name: a, readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}}]}}}}
       - {spec: {template: {spec: {containers: [{name: a, readinessProbe: {tcpSocket: {port: 81}}}]}}}}
+
+widget:
+  path: ${namespace}.test/v1/widgets
+  kind: Widget
+  compare: [spec, status]
+  scale: [0, 1, 2, 3]
+  setup:
+    - POST: /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+      compare: [metadata.managedFields]
+      body:
+        kind: CustomResourceDefinition
+        metadata: {name: "widgets.${namespace}.test"}
+        spec:
+          group: ${namespace}.test
+          scope: Namespaced
+          names: {plural: widgets, kind: Widget}
+          versions:
+            - name: v1
+              served: true
+              storage: true
+              subresources: {status: {}, scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size}}
+              schema:
+                openAPIV3Schema:
+                  type: object
+                  properties:
+                    status: {type: object, properties: {size: {type: integer}, phase: {type: string}}}
+                    spec:
+                      type: object
+                      properties:
+                        base: {type: string}
+                        size: {type: integer, default: 1}
+                        limit: {type: integer, nullable: true}
+                        list: {type: array, items: {type: string}}
+                        tags: {type: array, x-kubernetes-list-type: set, items: {type: string}}
+                        selector: {type: object, x-kubernetes-map-type: atomic, additionalProperties: {type: string}}
+                        pools: {type: object, additionalProperties: {type: object, properties: {a: {type: integer}, b: {type: integer}}}}
+                        free: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                        ports:
+                          type: array
+                          x-kubernetes-list-type: map
+                          x-kubernetes-list-map-keys: [port, protocol]
+                          items: {type: object, required: [port], properties: {port: {type: integer}, protocol: {type: string, default: TCP}, note: {type: string}}}
+    - {GET: "${namespace}.test/v1/widgets", retry: true, compare: []}
+  base: {spec: {base: a, tags: [base], ports: [{port: 10}], pools: {base: {a: 1}}, free: {base: 1}}}
+  fields:
+    - *label-a
+    - [{spec: {size: 1}}, {spec: {size: 2}}]
+    - [{spec: {limit: 1}}, {spec: {limit: 0}}, {spec: {limit: null}}]
+    - [{spec: {list: [a]}}, {spec: {list: []}}]
+    - [{spec: {tags: [a, b]}}, {spec: {tags: [b, c]}}]
+    - [{spec: {selector: {a: "1"}}}, {spec: {selector: {b: "1"}}}]
+    - [{spec: {pools: {x: {a: 1}}}}, {spec: {pools: {x: {a: 2, b: 1}}}}]
+    - [{spec: {free: {x: {a: 1}}}}, {spec: {free: {x: {b: [1]}}}}, {spec: {free: {z: text}}}]
+    - [{spec: {ports: [{port: 53}]}}, {spec: {ports: [{port: 53, protocol: TCP, note: a}, {port: 53, protocol: UDP}]}}]
+  status:
+    - [{status: {size: 1}}, {status: {size: 2, phase: a}}]
+    - [{status: {phase: a}}, {status: {phase: b}}]

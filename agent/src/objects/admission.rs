@@ -25,9 +25,14 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
     metadata.insert("creationTimestamp".into(), json!(duration::rfc3339(now)));
     if kind.namespaced {
         metadata.insert("namespace".into(), json!(namespace));
+    } else {
+        metadata.remove("namespace");
     }
     if counts_generation {
         metadata.insert("generation".into(), json!(1));
+    }
+    if kind.is_custom() && kind.has_status() {
+        object.0.as_object_mut().map(|map| map.remove("status"));
     }
     (Rules::of(kind).prepare)(object);
 }
@@ -46,6 +51,9 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
         }
         super::rules::take_annotations(kind, old, new, &mut kept);
         *new = kept;
+        if kind.is_custom() {
+            model.default(new);
+        }
         return;
     }
     if part == Part::EphemeralContainers {
@@ -84,9 +92,7 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
     model.default_update(old, new);
-    if kind.counts_generation
-        && ["spec", "template", "endpoints", "ports"].iter().any(|part| old.0.get(part) != new.0.get(part))
-    {
+    if kind.counts_generation && model.is_new_generation(old, new) {
         new.set(&["metadata", "generation"], json!(old.generation() + 1));
     }
 }

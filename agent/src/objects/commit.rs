@@ -10,14 +10,12 @@ use super::{Objects, WriteOptions};
 use crate::store::TransactError;
 
 /// The stored form of an object. One that fits only without its managed fields loses them, unless it is applied.
-pub(super) fn encode(
-    opener: &Opener,
-    object: &mut Object,
-    options: WriteOptions,
-) -> Result<Vec<u8>, ApiError> {
+pub(super) fn encode(opener: &Opener, object: &Object, options: WriteOptions) -> Result<Vec<u8>, ApiError> {
     let mut bytes = opener.seal(object);
-    if bytes.len() > VALUE_BYTES && !options.is_apply && managed::replace(&mut object.0, None).is_some() {
-        bytes = opener.seal(object);
+    if bytes.len() > VALUE_BYTES && !options.is_apply {
+        let mut untracked = object.clone();
+        managed::replace(&mut untracked.0, None);
+        bytes = opener.seal(&untracked);
     }
     if bytes.len() > VALUE_BYTES { Err(ApiError::TooLarge { limit: VALUE_BYTES }) } else { Ok(bytes) }
 }

@@ -60,8 +60,10 @@ impl Objects {
                 }
                 checked => checked?,
             };
+            let extra = model.expect_open(&view, extra)?;
+            let stored = commit::encode(&opener, &*model.stored(&new).await?, options)?;
             let key = keys::object(kind, namespace, new.name());
-            let mut plan = extra.expect_absent(&key).put(&key, commit::encode(&opener, &mut new, options)?);
+            let mut plan = extra.expect_absent(&key).put(&key, stored);
             if kind.namespaced {
                 // Fails if the namespace has changed, because a terminating one accepts no new objects.
                 let key = keys::object(namespace::kind(), "", namespace);

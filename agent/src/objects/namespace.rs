@@ -27,6 +27,14 @@ pub fn preserve(old: &Object, new: &mut Object) {
     new.set_label("kubernetes.io/metadata.name", old.name());
 }
 
+/// In Kubernetes, the label is a default, whereas the finalizer is added later and has no owner.
+pub fn as_requested(request: &Object, defaulted: &mut Object) {
+    preserve(request, defaulted);
+    if request.0["spec"].get("finalizers").is_none() {
+        defaulted.0["spec"] = json!({});
+    }
+}
+
 /// A namespaced object can be created only in a namespace that is not terminating.
 pub fn check_open(view: &View, namespace: &str, kind: &Kind) -> Result<(), ApiError> {
     let entry = view

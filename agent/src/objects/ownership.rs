@@ -8,7 +8,7 @@ use api::kinds::Kind;
 use api::managed::{self, Scope, Topology, Writer};
 use api::{Object, idle};
 use raft_store::version;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::model::Model;
 use super::rules::Rules;
@@ -67,22 +67,30 @@ impl Objects {
         if options.is_apply || options.part == Part::Scale {
             return;
         }
-        let is_tracked = old.is_none_or(|old| !managed::of(old).is_empty()) || !managed::of(new).is_empty();
-        let entries = (is_tracked && self.is_tracking()).then(|| {
-            let mut defaulted = new.clone();
-            match old {
-                Some(old) => model.default_update(old, &mut defaulted),
-                None => model.default(&mut defaulted),
+        let requested = managed::replace(&mut new.0, None);
+        let is_tracked = requested.is_some() || old.is_none_or(|old| !managed::of(old).is_empty());
+        if !(is_tracked && self.is_tracking()) {
+            return;
+        }
+        let mut defaulted = new.clone();
+        match old {
+            // Such a write keeps the annotations.
+            Some(old) if options.part == Part::Status && !new.meta().annotations().exists() => {
+                defaulted.edit_meta().annotations().set_or_omit(old.meta().annotations());
+                model.default_update(old, &mut defaulted);
             }
-            (Rules::of(model.kind).as_requested)(new, &mut defaulted);
-            self.writer(model, &model.topology(), options.part).update(old, &defaulted)
-        });
-        managed::replace(&mut new.0, entries.flatten());
+            Some(old) => model.default_update(old, &mut defaulted),
+            None => model.default(&mut defaulted),
+        }
+        (Rules::of(model.kind).as_requested)(new, &mut defaulted);
+        managed::replace(&mut defaulted.0, requested);
+        let entries = self.writer(model, &model.topology(), options.part).update(old, &defaulted);
+        managed::replace(&mut new.0, entries);
     }
 
     /// `current` with another replica count, for a change of [`Part::Scale`].
     pub fn scaled(&self, model: &Model, current: &Object, scaling: Scaling) -> Result<Object, ApiError> {
-        let (topology, path) = (model.topology(), ["spec", "replicas"]);
+        let (topology, path) = (model.topology(), model.replicas_path());
         let writer = self.writer(model, &topology, Part::Scale);
         match scaling {
             Scaling::Update(replicas) => Ok(writer.update_scale(current, &path, replicas.unwrap_or(0))),
@@ -112,7 +120,14 @@ impl Objects {
         let merge =
             |live: Option<&Object>| writer.apply(live, &config.0, force).map(|new| Document::from(new.0));
         for _ in 0..MAX_ATTEMPTS {
-            let make = |live: &Object| Ok(model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0);
+            let make = |live: &Object| {
+                let mut new = model.decode(merge(Some(live))?, FieldValidation::Ignore)?.0;
+                if options.part == Part::Status {
+                    // A status write removes the last annotation only if it has an empty map.
+                    new.metadata_mut().entry("annotations").or_insert_with(|| Value::Object(Map::new()));
+                }
+                Ok(new)
+            };
             match self.change(target, options, make).await {
                 Err(error) if options.part == Part::Main && error == target.not_found() => {}
                 changed => {

@@ -12,7 +12,7 @@ use raft_store::{View, version};
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::{holds, namespace, network, pod, priority, secret, service};
+use super::{definition, holds, namespace, network, pod, priority, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
 
@@ -66,7 +66,18 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 23] = [
+static RULES: [Rules; 24] = [
+    Rules {
+        kind: typed::CustomResourceDefinition::ID,
+        prepare: definition::prepare,
+        allocate: |old, new, view, random| {
+            after_upgrade(old, new, view, random).inspect(|_| definition::establish(old, new, view))
+        },
+        warnings: |object, _, view| definition::warnings(object, view),
+        on_terminating: |object, _, now| api::definitions::mark_terminating(object, &duration::rfc3339(now)),
+        outlives_finalizers: |_| true,
+        ..BASE
+    },
     Rules {
         kind: typed::Ingress::ID,
         prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
@@ -101,7 +112,7 @@ static RULES: [Rules; 23] = [
     Rules {
         kind: typed::Namespace::ID,
         prepare: namespace::prepare,
-        as_requested: namespace::preserve,
+        as_requested: namespace::as_requested,
         preserve: namespace::preserve,
         warnings: |object, _, _| proxies::namespace_warnings(object),
         is_deletable: |name| !namespace::DEFAULTS.contains(&name),

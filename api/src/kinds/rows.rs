@@ -1,5 +1,6 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod definitions;
 mod legacy;
 mod metrics;
 mod reviews;
@@ -35,7 +36,7 @@ pub(super) const BASE: Kind = Kind {
 };
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 44] = [
+pub static KINDS: [Kind; 45] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -543,6 +544,7 @@ pub static KINDS: [Kind; 44] = [
         cells: tables::rest::lease,
         ..BASE
     },
+    definitions::DEFINITION,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,
     skein::IMAGE,

@@ -114,7 +114,9 @@ fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiErr
         Entry { api_version, time: None, fields }.into_versioned_fields().paths()
     };
     let conflicts = entries.0.iter().map(|(owner, entry)| (owner, paths(entry)));
-    let conflicts: Vec<(&Owner, Vec<String>)> = conflicts.filter(|(_, paths)| !paths.is_empty()).collect();
+    let mut conflicts: Vec<(&Owner, Vec<String>)> =
+        conflicts.filter(|(_, paths)| !paths.is_empty()).collect();
+    conflicts.sort_by_key(|(owner, _)| (&owner.manager, &owner.operation, owner.subresource.is_empty()));
     let mut causes = Vec::new();
     for (owner, paths) in &conflicts {
         let message = format!("conflict with {owner}");

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::Writer;
 use super::apply::Overrides;
 use super::compare::Zero;
-use super::entries::{Entries, Entry};
+use super::entries::{Entries, Entry, Operation, Owner};
 use super::set::FieldSet;
 use super::topology::{Node, Topology};
 use crate::errors::ApiError;
@@ -16,6 +16,13 @@ const REPLICAS: &[&str] = &["spec", "replicas"];
 /// A Scale omits zero, so scaling to zero leaves the count without an owner.
 fn document(replicas: i64) -> Value {
     if replicas == 0 { json!({"spec": {}}) } else { json!({"spec": {"replicas": replicas}}) }
+}
+
+fn in_version(mut owner: Owner, version: &str) -> Owner {
+    if let Operation::Update { api_version } = &mut owner.operation {
+        *api_version = version.into();
+    }
+    owner
 }
 
 fn replicas_at(object: &Value, path: &[&str]) -> i64 {
@@ -64,7 +71,7 @@ impl Writer<'_> {
         let owners =
             all.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
                 let (api_version, fields) = (entry.api_version.clone(), FieldSet::LEAF.below(REPLICAS));
-                (owner.clone(), Entry { api_version, time: entry.time, fields })
+                (in_version(owner.clone(), "autoscaling/v1"), Entry { api_version, time: None, fields })
             });
         let owners = Entries(owners.collect());
         (all, owners)
@@ -72,10 +79,12 @@ impl Writer<'_> {
 }
 
 fn scaled(object: &Object, path: &[&str], replicas: i64, mut all: Entries, owners: Entries) -> Object {
-    all.release(&FieldSet::LEAF.below(path));
+    // As in Kubernetes, entries keep their times, and new ones have none.
+    all.0.values_mut().for_each(|entry| drop(entry.fields.take(path)));
     for (owner, owned) in owners.0.into_iter().filter(|(_, entry)| entry.fields.at(REPLICAS).is_some()) {
+        let owner = in_version(owner, &owned.api_version);
         let entry = all.0.entry(owner).or_default();
-        (entry.api_version, entry.time) = (owned.api_version, owned.time);
+        entry.api_version = owned.api_version;
         entry.fields.add(FieldSet::LEAF.below(path));
     }
     let mut new = object.clone();

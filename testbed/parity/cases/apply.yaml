@@ -54,7 +54,7 @@ bad-configurations:
   - {<<: *a, set: {metadata.namespace: other}, status: 400, compare: []}
   - {<<: *a, set: {metadata.uid: gone}, status: 409, compare: []}
   - {<<: *a, PATCH: "/api/v1/namespaces/missing/configmaps/a?fieldManager=a", status: 404}
-  - {<<: *service, PATCH: "v1/services/a/status?fieldManager=a", status: 404}
+  - {<<: *deployment, PATCH: "apps/v1/deployments/a/status?fieldManager=a", status: 404}
 untypable:
   - {<<: *a, set: {data.k: 1}, status: 500}
   - {<<: *a, set: {metadata.finalizers: [a.test/a, a.test/a]}, status: 500}

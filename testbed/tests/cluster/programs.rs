@@ -3,6 +3,8 @@
 
 #[path = "programs/helm.rs"]
 mod helm;
+#[path = "programs_operators.rs"]
+mod operators;
 
 use std::collections::BTreeSet;
 

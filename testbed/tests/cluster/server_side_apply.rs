@@ -1,4 +1,4 @@
-//! Server-side apply with kubectl and skein. `testbed/parity` compares its rules with Kubernetes.
+//! Server-side apply with kubectl and skein. `testbed/parity` compares its keys with Kubernetes.
 
 use serde_json::{Value, json};
 
@@ -115,13 +115,15 @@ pub fn the_size_limit_applies_to_dry_runs_and_managed_fields_give_way(world: &Wo
         assert!(refused.unwrap_err().to_string().contains("too large: limit is 2097152"), "{query}");
     }
     // Its key names fit once, but not twice.
-    let rules = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ssa-large"},
+    let keys = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ssa-large"},
         "data": (0..4_150).map(|index| (format!("{index:0250}"), json!(""))).collect::<Value>()});
     let refused =
-        send("PATCH", &format!("{MAPS}/ssa-large?fieldManager=a"), "application/apply-patch+yaml", &rules);
+        send("PATCH", &format!("{MAPS}/ssa-large?fieldManager=a"), "application/apply-patch+yaml", &keys);
     assert!(refused.unwrap_err().to_string().contains("too large"));
+    world.api(0).post(MAPS, &keys).unwrap();
     assert_eq!(
-        world.api(0).post(&format!("{MAPS}?dryRun=All"), &rules).unwrap()["metadata"].get("managedFields"),
+        world.api(0).get(&format!("{MAPS}/ssa-large")).unwrap()["metadata"].get("managedFields"),
         None
     );
+    world.api(0).delete(&format!("{MAPS}/ssa-large")).unwrap();
 }

@@ -7,6 +7,7 @@ pub(crate) mod admission;
 mod budget;
 pub(crate) mod catalog;
 mod change;
+mod commit;
 mod create;
 mod definition;
 pub(crate) mod delete;
@@ -17,6 +18,7 @@ pub(crate) mod list;
 pub(crate) mod model;
 pub(crate) mod namespace;
 pub(crate) mod network;
+pub(crate) mod ownership;
 mod pod;
 mod priority;
 mod rules;
@@ -74,6 +76,8 @@ pub struct WriteOptions {
     pub dry_run: bool,
     pub field_validation: FieldValidation,
     pub part: Part,
+    /// A server-side apply, whose object comes with its managed fields.
+    pub is_apply: bool,
 }
 
 /// A written object, and the warnings for the client.
@@ -123,6 +127,8 @@ pub struct Objects {
     pub repositories: Arc<dyn Repositories>,
     /// On whose behalf it writes. `None` for the agent itself.
     pub caller: Option<Arc<Caller>>,
+    /// `None` for the agent itself.
+    pub manager: Option<ownership::Manager>,
 }
 
 impl Objects {

@@ -61,6 +61,9 @@ pub enum ApiError {
     Conflict { resource: String, name: String, why: String },
     #[error("{kind}{}{group} \"{name}\" is invalid: {}", if group.is_empty() { "" } else { "." }, list_causes(causes))]
     Invalid { kind: String, group: String, name: String, causes: Vec<Cause> },
+    /// A server-side apply would change fields that other managers own.
+    #[error("{message}")]
+    FieldConflict { message: String, causes: Vec<Cause> },
     #[error("{0}")]
     BadRequest(String),
     #[error("Unauthorized")]
@@ -127,7 +130,7 @@ impl ApiError {
         match self {
             ApiError::NotFound { .. } | ApiError::NoSuchPath => (404, "NotFound"),
             ApiError::AlreadyExists { .. } => (409, "AlreadyExists"),
-            ApiError::Conflict { .. } => (409, "Conflict"),
+            ApiError::Conflict { .. } | ApiError::FieldConflict { .. } => (409, "Conflict"),
             ApiError::Invalid { .. } => (422, "Invalid"),
             ApiError::BadRequest(_) => (400, "BadRequest"),
             ApiError::Unauthorized => (401, "Unauthorized"),
@@ -184,6 +187,11 @@ impl ApiError {
                     .collect();
                 details["causes"] = causes.into();
                 Some(details)
+            }
+            ApiError::FieldConflict { causes, .. } => {
+                let cause =
+                    |one: &Cause| json!({"reason": one.reason, "message": one.message, "field": one.field});
+                Some(json!({"causes": causes.iter().map(cause).collect::<Value>()}))
             }
             ApiError::Disruption(why) => {
                 Some(json!({"causes": [{"reason": "DisruptionBudget", "message": why}]}))

@@ -22,6 +22,7 @@ pub mod ingress;
 pub mod jsonpath;
 pub mod keys;
 pub mod kinds;
+pub mod managed;
 pub mod manifest;
 pub mod names;
 pub mod network;

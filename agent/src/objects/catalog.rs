@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api::definitions::{self, status, summary};
 use api::errors::ApiError;
 use api::kinds::Kind;
+use api::managed::Topology;
 use api::typed::CustomResourceDefinition;
 use api::{Object, keys};
 use custom::columns::Columns;
@@ -39,6 +40,7 @@ pub type Versions = BTreeMap<String, Version>;
 pub struct Version {
     pub schema: Schema,
     pub columns: Columns,
+    pub topology: Topology,
 }
 
 impl Catalog {
@@ -89,8 +91,9 @@ impl Definition {
         let compile = |entry: Entry| {
             let whole = decode_object(&entry)?;
             let versions = CustomResourceDefinition::of(&whole).spec().versions().map(|version| {
-                let schema = Schema::compile(&version.schema().json()["openAPIV3Schema"]);
-                (version.name().into(), Version { schema, columns: Columns::of(version) })
+                let source = &version.schema().json()["openAPIV3Schema"];
+                let (schema, topology) = (Schema::compile(source), Topology::from_open_api(source));
+                (version.name().into(), Version { schema, columns: Columns::of(version), topology })
             });
             Ok(Arc::new(versions.collect()))
         };

@@ -10,6 +10,7 @@ use api::definitions::{self, keywords};
 use api::document::Document;
 use api::errors::{ApiError, Cause};
 use api::kinds::Kind;
+use api::managed::Topology;
 use api::typed::{CustomResourceDefinition, CustomResourceDefinitionVersion};
 use api::{Object, canonical, defaults, tables, validate};
 use jiff::Timestamp;
@@ -92,6 +93,10 @@ impl Model {
             let pruned = version.schema.prune(&mut object.0);
             Decoded { unknown: pruned.unknown, mistyped: pruned.mistyped }
         })
+    }
+
+    pub fn topology(&self) -> Topology {
+        self.version().map_or_else(|| Topology::of(self.kind), |version| version.topology.clone())
     }
 
     pub fn default(&self, object: &mut Object) {

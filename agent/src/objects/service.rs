@@ -36,6 +36,12 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
     keep_node_ports(old, new);
 }
 
+/// Kubernetes chooses the IP families together with the addresses, so their defaults have no owner.
+pub fn omit_ip_families(request: &Object, defaulted: &mut Object) {
+    let Some(spec) = defaulted.0.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    spec.retain(|field, _| !field.starts_with("ipFamil") || request.0["spec"].get(field).is_some());
+}
+
 /// A change of type removes the fields that only the old type has, unless the same request changes them.
 fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
     const EXTERNAL: &[&str] = &["NodePort", "LoadBalancer"];

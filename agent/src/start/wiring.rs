@@ -104,6 +104,7 @@ pub(super) async fn start(
         catalog: Arc::default(),
         repositories,
         caller: None,
+        manager: None,
     };
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),

@@ -50,7 +50,8 @@ fn keep_spelling(stored: &Value, canonical: &Value, new: &mut Value) {
     match (stored, canonical, new) {
         (_, _, new) if new == canonical => new.clone_from(stored),
         (Value::Array(stored), Value::Array(canonical), Value::Array(new)) => {
-            let old = stored.iter().zip(canonical);
+            // The canonical list may lack a duplicate.
+            let old = stored.iter().zip(canonical).filter(|_| stored.len() == canonical.len());
             old.zip(new).for_each(|((stored, canonical), new)| keep_spelling(stored, canonical, new));
         }
         (Value::Object(stored), Value::Object(canonical), Value::Object(new)) => {
@@ -79,7 +80,11 @@ fn rewrite(type_name: &str, value: &mut Value) {
             map.insert(field.name.clone(), Value::Object(Map::new()));
         }
         let Some(value) = map.get_mut(&field.name) else { continue };
-        descend(&field.shape, value);
+        // Only the amounts in a list of resources are rounded to thousandths.
+        if !(field.shape == Shape::Quantity && value.as_str().is_some_and(|text| text.ends_with(['n', 'u'])))
+        {
+            descend(&field.shape, value);
+        }
         if is_omitted(field, value) {
             map.remove(&field.name);
         }
@@ -92,7 +97,8 @@ fn is_inline(field: &Field) -> bool {
     !field.required && field.number.is_some_and(|number| !number.zero_counts)
 }
 
-fn is_omitted(field: &Field, value: &Value) -> bool {
+/// Whether the value means the same as the field's absence.
+pub(crate) fn is_omitted(field: &Field, value: &Value) -> bool {
     is_inline(field)
         && match (&field.shape, value) {
             (Shape::Type(_) | Shape::Any, _) => false,

@@ -26,7 +26,7 @@ struct Place {
 /// By default, a Job selects its pods by its own UID.
 pub fn select_pods(job: &mut Object) {
     if job.0.pointer("/spec/manualSelector") == Some(&json!(true))
-        || job.0.pointer("/spec/selector").is_some()
+        || job.0.pointer("/spec/selector").is_some_and(|selector| *selector != json!({}))
     {
         return;
     }

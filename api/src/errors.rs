@@ -192,7 +192,7 @@ impl ApiError {
                 "causes": [{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}],
                 "retryAfterSeconds": 1,
             })),
-            ApiError::NotAcceptable | ApiError::UnsupportedMediaType { .. } => Some(json!({})),
+            ApiError::NotAcceptable => Some(json!({})),
             ApiError::Unavailable(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Starting => Some(json!({
                 "causes": [{"reason": STARTING, "message": self.to_string()}],

@@ -103,6 +103,9 @@ fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
     if field.patch.merge {
         property["x-kubernetes-patch-strategy"] = json!("merge");
     }
+    if field.patch.replace {
+        property["x-kubernetes-patch-strategy"] = json!("replace");
+    }
     if let Some(key) = &field.merge_key {
         property["x-kubernetes-patch-merge-key"] = json!(key);
     }

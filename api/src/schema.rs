@@ -35,6 +35,7 @@ pub enum Shape {
 pub struct PatchStrategy {
     pub merge: bool,
     pub retain_keys: bool,
+    pub replace: bool,
 }
 
 /// A field's protobuf number.
@@ -174,6 +175,7 @@ fn parse_field(line: &str) -> Result<Field, String> {
             Some(("barred", usual)) => (field.idle, field.barred) = (Some(usual.to_string()), true),
             Some(("patch", value)) => {
                 field.patch.merge = value.split(',').any(|word| word == "merge");
+                field.patch.replace = value == "replace";
                 field.patch.retain_keys = value.split(',').any(|word| word == "retainKeys");
             }
             Some(("key", value)) => field.merge_key = Some(value.to_string()),

@@ -28,9 +28,10 @@ use serde_json::{Value, json};
 
 use crate::errors::{ApiError, Cause};
 use crate::kinds::Kind;
-use crate::names;
 use crate::object::Object;
 use crate::reference::Reference;
+use crate::typed::Pod;
+use crate::{containers, names};
 
 /// For kinds without specific validation rules.
 pub fn nothing(_object: &Object) -> Vec<Cause> {
@@ -40,6 +41,12 @@ pub fn nothing(_object: &Object) -> Vec<Cause> {
 /// For kinds without immutable fields.
 pub fn nothing_changed(_old: &Object, _new: &Object) -> Vec<Cause> {
     Vec::new()
+}
+
+/// The causes for those of these top-level fields that an update changes.
+pub fn immutable_fields(old: &Object, new: &Object, fields: &[&str]) -> Vec<Cause> {
+    let changed = fields.iter().filter(|field| old.0[**field] != new.0[**field]);
+    changed.map(|field| Cause::invalid(field, &new.0[*field], "field is immutable")).collect()
 }
 
 /// An image's name follows the reference grammar.
@@ -93,10 +100,13 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
 
 /// Checks the required fields, the rules of the kind, and the rules of single fields.
 fn content(kind: &Kind, object: &Object) -> Vec<Cause> {
-    let fields::Found { mut missing, invalid } = fields::check(kind.type_name, &object.0);
-    add_for_other_fields(&mut missing, (kind.validate)(object));
-    add_for_other_fields(&mut missing, invalid);
-    missing
+    let fields::Found { basic: mut causes, invalid } = fields::check(kind.type_name, &object.0);
+    add_for_other_fields(&mut causes, (kind.validate)(object));
+    // `skein run` accepts what Docker does, such as host names with capital letters.
+    if !(kind == Pod::KIND && containers::is(object, containers::CONTAINER)) {
+        add_for_other_fields(&mut causes, invalid);
+    }
+    causes
 }
 
 /// Adds the causes for fields that have none yet.
@@ -247,5 +257,17 @@ mod tests {
         let old = Object(json!({"metadata": {"name": "a", "uid": "1"}}));
         let new = Object(json!({"metadata": {"name": "a", "uid": "2"}}));
         assert!(update(Kind::by_name("ConfigMap").unwrap(), &old, &new).is_err());
+    }
+
+    #[test]
+    fn a_stored_mistake_may_move_within_its_list_but_not_multiply() {
+        let kind = Kind::by_name("Service").unwrap();
+        let service = |names: &[&str]| {
+            let ports = names.iter().zip(1..).map(|(name, port)| json!({"name": name, "port": port, "appProtocol": if *name == "good" { "a" } else { "a b" }}));
+            Object(json!({"metadata": {"name": "s"}, "spec": {"ports": ports.collect::<Vec<_>>()}}))
+        };
+        assert!(create(kind, &service(&["bad"])).is_err());
+        assert_eq!(update(kind, &service(&["bad"]), &service(&["good", "bad"])), Ok(()));
+        assert!(update(kind, &service(&["bad"]), &service(&["bad", "worse"])).is_err());
     }
 }

@@ -18,6 +18,13 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             or(map, "terminationMessagePath", "/dev/termination-log");
             or(map, "terminationMessagePolicy", "File");
         }
+        "meta.v1.ObjectMeta" => {
+            if let Some(Value::Array(owners)) = map.get_mut("ownerReferences") {
+                let mut seen = std::collections::BTreeSet::new();
+                owners.retain(|owner| seen.insert(owner.to_string()));
+            }
+        }
+        "apps.v1.StatefulSetOrdinals" => or(map, "start", 0),
         "core.v1.GRPCAction" => or(map, "service", ""),
         "core.v1.ResourceFieldSelector" => or(map, "divisor", "0"),
         "core.v1.ServiceAccountTokenProjection" => or(map, "expirationSeconds", DEFAULT_LIFETIME_S),

@@ -152,6 +152,7 @@ pub static KINDS: [Kind; 44] = [
         ],
         columns: tables::EVENT,
         cells: tables::event,
+        validate: validate::event::check,
         ..BASE
     },
     Kind {
@@ -356,6 +357,7 @@ pub static KINDS: [Kind; 44] = [
         counts_generation: true,
         columns: tables::ENDPOINT_SLICE,
         cells: tables::endpoint_slice,
+        validate_update: |old, new| validate::immutable_fields(old, new, &["addressType"]),
         ..BASE
     },
     Kind {
@@ -379,7 +381,6 @@ pub static KINDS: [Kind; 44] = [
         singular: "csidriver",
         namespaced: false,
         type_name: "storage.v1.CSIDriver",
-        counts_generation: true,
         idle: true,
         columns: tables::CSI_DRIVER,
         cells: tables::storage::csi_driver,
@@ -464,6 +465,7 @@ pub static KINDS: [Kind; 44] = [
         idle: true,
         columns: tables::RUNTIME_CLASS,
         cells: tables::rest::runtime_class,
+        validate_update: |old, new| validate::immutable_fields(old, new, &["handler"]),
         ..BASE
     },
     Kind {

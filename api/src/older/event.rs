@@ -27,6 +27,7 @@ pub fn aged(document: Value) -> Value {
         for time in ["eventTime", "deprecatedFirstTimestamp", "deprecatedLastTimestamp"] {
             fields.entry(time).or_insert(Value::Null);
         }
+        fields.retain(|_, value| value != "");
         fields.entry("deprecatedSource").or_insert(json!({}));
     }
     document

@@ -162,6 +162,9 @@ fn merge_field(
         (field, Value::Object(_)) => {
             let kind = field.and_then(|field| Schema::get().of(&field.shape));
             let entry = target.entry(key.to_string()).or_insert(Value::Null);
+            if field.is_some_and(|field| field.patch.replace) {
+                *entry = Value::Null;
+            }
             merge_value(kind, entry, patch, order)?;
             if entry.is_null() {
                 target.remove(key);

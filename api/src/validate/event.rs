@@ -1,4 +1,4 @@
-//! Validates Events that are written through events.k8s.io/v1, which is stricter than the core version.
+//! Validates Events. Writes through events.k8s.io/v1 follow stricter rules than those of the core version.
 
 use serde_json::{Value, json};
 
@@ -30,6 +30,23 @@ fn is_unset(value: &Value) -> bool {
         || value.as_object().is_some_and(|map| map.values().all(is_unset))
 }
 
+/// An event is in the namespace of its object, or in `default` if that has none.
+pub fn check(event: &Object) -> Vec<Cause> {
+    let (own, other) = (event.namespace(), event.text("/involvedObject/namespace"));
+    let is_structured = !event.0["eventTime"].is_null();
+    let fits = match other {
+        "" => own == "default" || (is_structured && own == "kube-system"),
+        _ => own == other || is_structured,
+    };
+    let why = "must be the event's namespace. Events of cluster-wide objects belong in the namespace default";
+    let mut causes =
+        Vec::from_iter((!fits).then(|| Cause::invalid("involvedObject.namespace", &json!(other), why)));
+    for field in ["reportingComponent", "reportingInstance", "action", "reason"] {
+        causes.extend((is_structured && is_unset(&event.0[field])).then(|| Cause::required(field, "")));
+    }
+    causes
+}
+
 /// Both events are in the form of events.k8s.io/v1. An update may change only the metadata and the series.
 pub fn check_structured(old: Option<&Object>, new: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
@@ -54,6 +71,9 @@ pub fn check_structured(old: Option<&Object>, new: &Object) -> Vec<Cause> {
 }
 
 fn is_same(old: &Value, new: &Value) -> bool {
+    if let (Some(before), Some(after)) = (old.as_object(), new.as_object()) {
+        return before.keys().chain(after.keys()).all(|key| is_same(&old[key], &new[key]));
+    }
     let time = |value: &Value| value.as_str()?.parse::<jiff::Timestamp>().ok();
     old == new || (is_unset(old) && is_unset(new)) || time(old).is_some_and(|old| Some(old) == time(new))
 }

@@ -1,10 +1,12 @@
 //! Checks what holds for a field wherever its type occurs: that required fields are set, and that values have the
-//! form given in [`rules`].
+//! form given in [`rules`] and [`combinations`].
 
+mod combinations;
 mod rules;
 
 use serde_json::{Value, json};
 
+use crate::canonical::is_omitted;
 use crate::errors::Cause;
 use crate::names::{self, NameForm};
 use crate::quantity::Quantity;
@@ -29,7 +31,8 @@ enum Rule {
 
 #[derive(Default)]
 pub struct Found {
-    pub missing: Vec<Cause>,
+    /// Missing fields, and quantities that clients cannot parse.
+    pub basic: Vec<Cause>,
     pub invalid: Vec<Cause>,
 }
 
@@ -50,14 +53,14 @@ fn check_type(type_name: &str, value: &Value, path: &str, found: &mut Found) {
             field.number.is_some() && (*item == "" || item.as_array().is_some_and(Vec::is_empty))
         };
         if field.required && !is_status && item.is_none_or(is_empty) {
-            found.missing.push(Cause::required(&at(), ""));
-        } else if let Some(item) = item {
+            found.basic.push(Cause::required(&at(), ""));
+        } else if let Some(item) = item.filter(|item| !is_omitted(field, item)) {
             let rule = rules::of_field(type_name, &field.name).filter(|_| !is_status);
             check_value(&field.shape, rule, item, &at(), found);
         }
     }
     if !is_status {
-        let problem = rules::of_type(type_name, value);
+        let problem = combinations::of_type(type_name, value);
         found.invalid.extend(problem.map(|(field, why)| {
             Cause::invalid(format!("{path}.{field}").trim_matches('.'), &value[field], why)
         }));
@@ -78,7 +81,7 @@ fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, found
         }
         (Shape::Quantity, Value::String(text)) if Quantity::is_scaled_twice(text) => {
             let why = "a quantity may have an exponent (1e3) or a suffix (1k), but not both";
-            found.invalid.push(Cause::invalid(at, value, why));
+            found.basic.push(Cause::invalid(at, value, why));
         }
         (Shape::Quantity, Value::String(text)) => {
             if let Some(Rule::AtLeast(least)) = rule

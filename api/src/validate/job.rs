@@ -28,6 +28,9 @@ pub fn check(object: &Object) -> Vec<Cause> {
     one_of("spec", spec, "completionMode", &["NonIndexed", "Indexed"], &mut causes);
     one_of("spec", spec, "podReplacementPolicy", &["TerminatingOrFailed", "Failed"], &mut causes);
     causes.extend(template(spec));
+    if spec["manualSelector"] == true {
+        selects_template(spec, &mut causes);
+    }
     let restarts = match (spec["podFailurePolicy"].is_null(), spec["backoffLimitPerIndex"].is_null()) {
         (true, true) => ["OnFailure", "Never"].as_slice(),
         _ => &["Never"],

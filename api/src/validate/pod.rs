@@ -27,6 +27,20 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         let why = "a pod's network is immutable: recreate the pod in the other network";
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", crate::network::NETWORK), why)];
     }
+    let kept = new.list("/spec/tolerations");
+    let is_kept = |old: &Value| {
+        let parts = |toleration: &Value| {
+            ["key", "operator", "value", "effect"]
+                .map(|part| toleration[part].as_str().unwrap_or("").to_string())
+        };
+        kept.iter().any(|new| parts(new) == parts(old))
+    };
+    if !old.list("/spec/tolerations").iter().all(is_kept) {
+        return vec![Cause::forbidden(
+            "spec.tolerations",
+            "an existing toleration may change only in its tolerationSeconds",
+        )];
+    }
     let placed = old.text("/spec/nodeName");
     let stays = placed.is_empty() || placed == new.text("/spec/nodeName");
     let before = old.list("/spec/ephemeralContainers");

@@ -146,6 +146,10 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     if !before.is_empty() && before != after && new.text("/spec/type") != "ExternalName" {
         return vec![Cause::invalid("spec.clusterIP", &json!(after), "field is immutable")];
     }
+    let is_balancer = [old, new].iter().all(|service| service.text("/spec/type") == "LoadBalancer");
+    if is_balancer && !old.text("/spec/loadBalancerClass").is_empty() {
+        return super::workload::immutable(old, new, &["loadBalancerClass"]);
+    }
     Vec::new()
 }
 

@@ -15,6 +15,8 @@ const STRATEGIES: &[&str] = &["RollingUpdate", "OnDelete"];
 pub fn stateful_set(object: &Object) -> Vec<Cause> {
     let spec = &object.0["spec"];
     let mut causes = check_replicas(&with_claims(spec));
+    // A negative limit keeps all revisions.
+    causes.retain(|cause| cause.field != "spec.revisionHistoryLimit");
     not_negative("spec.ordinals.start", &spec["ordinals"]["start"], &mut causes);
     one_of("spec", spec, "podManagementPolicy", &["OrderedReady", "Parallel"], &mut causes);
     let policy = &spec["persistentVolumeClaimRetentionPolicy"];
@@ -74,6 +76,10 @@ pub fn stateful_set_update(old: &Object, new: &Object) -> Vec<Cause> {
 pub fn daemon_set(object: &Object) -> Vec<Cause> {
     let spec = &object.0["spec"];
     let mut causes = check_replicas(spec);
+    // Unlike a StatefulSet, it may keep the settings of rolling updates, which are then ignored.
+    if spec["updateStrategy"]["type"] == "OnDelete" {
+        return causes;
+    }
     strategy(spec, &["maxSurge", "maxUnavailable"], &mut causes);
     let rolling = &spec["updateStrategy"]["rollingUpdate"];
     let is_set = |field: &str| share(&rolling[field], 100, true).is_some_and(|share| share > 0);
@@ -120,10 +126,7 @@ pub fn controller_revision(object: &Object) -> Vec<Cause> {
 }
 
 pub fn controller_revision_update(old: &Object, new: &Object) -> Vec<Cause> {
-    match old.0["data"] == new.0["data"] {
-        true => Vec::new(),
-        false => vec![Cause::invalid("data", &new.0["data"], "field is immutable")],
-    }
+    super::immutable_fields(old, new, &["data"])
 }
 
 #[cfg(test)]

@@ -67,6 +67,10 @@ pub(super) fn check_replicas(spec: &Value) -> Vec<Cause> {
         let value = spec["template"]["spec"]["restartPolicy"].as_str().unwrap_or("");
         causes.push(Cause::not_supported("spec.template.spec.restartPolicy", value, &["Always"]));
     }
+    if !spec["template"]["spec"]["activeDeadlineSeconds"].is_null() {
+        let why = "pods that are replaced when they end cannot have a deadline: use a Job";
+        causes.push(Cause::forbidden("spec.template.spec.activeDeadlineSeconds", why));
+    }
     causes
 }
 

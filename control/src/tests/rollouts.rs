@@ -91,6 +91,26 @@ fn a_rollback_reuses_the_old_replica_set() {
 }
 
 #[test]
+fn another_spelling_of_a_template_does_not_roll_out() {
+    for (kind, history) in [("Deployment", "ReplicaSet"), ("StatefulSet", "ControllerRevision")] {
+        let mut fixture = Fixture::new(&["a"]);
+        let mut manifest = super::fixture::deployment("web", 1);
+        manifest["spec"]["template"]["spec"]["containers"][0]["resources"] =
+            json!({"requests": {"cpu": "0.1"}});
+        let (type_name, mut stored) = (super::fixture::kind(kind).type_name, manifest.clone());
+        api::defaults::apply_legacy(type_name, &mut stored);
+        fixture.create(kind, stored);
+        fixture.converge();
+        let pods = fixture.active();
+        api::canonical::apply(type_name, &mut manifest);
+        fixture
+            .change(kind, "web", |set| set.set(&["spec", "template"], manifest["spec"]["template"].take()));
+        fixture.converge();
+        assert_eq!((fixture.list(history).len(), fixture.active()), (1, pods), "{kind}");
+    }
+}
+
+#[test]
 fn replica_sets_beyond_the_history_limit_are_pruned() {
     let mut fixture = Fixture::new(&["a"]);
     let mut body = deployment("web", 1);

@@ -1,8 +1,6 @@
-//! The rules for single fields, and for combinations of fields within one type.
+//! The rules for single fields.
 
 use std::net::IpAddr;
-
-use serde_json::Value;
 
 use super::Rule::{self, AtLeast, Between, Keys, Labels, Name, OneOf, Port, Text};
 use crate::names::{self, NameForm};
@@ -55,6 +53,11 @@ fn is_sysctl(name: &str) -> bool {
         })
 }
 
+fn is_range(text: &str) -> bool {
+    text.split_once('/')
+        .is_some_and(|(address, length)| address.parse::<IpAddr>().is_ok() && length.parse::<u8>().is_ok())
+}
+
 fn is_finalizer(name: &str) -> bool {
     names::is_label_key(name)
         && (name.contains('/') || ["kubernetes", "orphan", "foregroundDeletion"].contains(&name))
@@ -88,6 +91,29 @@ pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
 
         ("PodSpec", "activeDeadlineSeconds") => Between(1, i32::MAX.into()),
         ("PodSpec", "serviceAccountName" | "serviceAccount" | "nodeName") => SUBDOMAIN,
+        ("PodSecurityContext", "supplementalGroupsPolicy") => OneOf(&["Merge", "Strict"]),
+        ("SecurityContext", "procMount") => OneOf(&["Default", "Unmasked"]),
+        ("VolumeMount", "recursiveReadOnly") => OneOf(&["Disabled", "Enabled", "IfPossible"]),
+        ("OwnerReference", "apiVersion") => {
+            Text(|version| version.matches('/').count() < 2, "must be VERSION or GROUP/VERSION")
+        }
+        ("NodeSpec", "podCIDR" | "podCIDRs") => Text(is_range, "must be a CIDR range such as 192.0.2.0/24"),
+        ("IngressTLS", "hosts") => Text(|host| !host.is_empty(), "must not be empty"),
+        ("ServiceSpec", "clusterIPs") => {
+            Text(|text| text == "None" || text.parse::<IpAddr>().is_ok(), "must be an IP address or None")
+        }
+        ("HostAlias", "hostnames") => SUBDOMAIN,
+        ("PodDNSConfig", "searches") => Text(
+            |name| {
+                name == "."
+                    || names::problem(
+                        NameForm::Subdomain,
+                        &name.strip_suffix('.').unwrap_or(name).replace('_', "a"),
+                    )
+                    .is_none()
+            },
+            "must be a lowercase DNS name",
+        ),
         ("PodOS", "name") => OneOf(&["linux", "windows"]),
         ("PodSecurityContext", "fsGroupChangePolicy") => OneOf(&["Always", "OnRootMismatch"]),
         ("SeccompProfile" | "AppArmorProfile", "type") => {
@@ -170,85 +196,6 @@ pub fn of_field(type_name: &str, field: &str) -> Option<Rule> {
         | ("IngressSpec", "ingressClassName")
         | ("IngressTLS", "secretName") => SUBDOMAIN,
         ("ServiceBackendPort", "name") => PORT_NAME,
-        _ => return None,
-    })
-}
-
-/// The field at which a combination of fields is wrong, and why. An empty name stands for the whole value.
-pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static str)> {
-    let has = |field: &str| !value[field].is_null() && value[field] != "";
-    let list = |field: &str| value[field].as_array().map_or(&[][..], Vec::as_slice);
-    let repeats = |field: &str, key: &str| {
-        let mut seen = std::collections::BTreeSet::new();
-        list(field)
-            .iter()
-            .filter_map(|item| item[key].as_str().filter(|name| !name.is_empty()))
-            .any(|name| !seen.insert(name))
-    };
-    let count = |fields: &[&str]| fields.iter().filter(|field| has(field)).count();
-    let text = |field: &str| value[field].as_str().unwrap_or("");
-    Some(match type_name {
-        "meta.v1.ObjectMeta"
-            if list("ownerReferences").iter().filter(|owner| owner["controller"] == true).count() > 1 =>
-        {
-            ("ownerReferences", "only one owner can be the controller")
-        }
-        "meta.v1.LabelSelectorRequirement"
-            if text("operator").ends_with("In") == list("values").is_empty() =>
-        {
-            ("values", "must be set for the operators In and NotIn, and only for them")
-        }
-        "core.v1.Toleration" if !has("key") && text("operator") != "Exists" => {
-            ("operator", "must be Exists when `key` is empty")
-        }
-        "core.v1.Toleration" if has("value") && text("operator") == "Exists" => {
-            ("operator", "must not be Exists when `value` is set")
-        }
-        "core.v1.Toleration" if has("tolerationSeconds") && text("effect") != "NoExecute" => {
-            ("effect", "must be NoExecute when `tolerationSeconds` is set")
-        }
-        "core.v1.Container" | "core.v1.ServiceSpec" if repeats("ports", "name") => {
-            ("ports", "must have different names")
-        }
-        "core.v1.PodSecurityContext" if repeats("sysctls", "name") => {
-            ("sysctls", "must have different names")
-        }
-        "core.v1.PodDNSConfig" if list("nameservers").len() > 3 => {
-            ("nameservers", "may have at most 3 items")
-        }
-        "core.v1.SeccompProfile" if has("localhostProfile") != (text("type") == "Localhost") => {
-            ("localhostProfile", "must be set for the type Localhost, and only for it")
-        }
-        "core.v1.EnvFromSource" if count(&["configMapRef", "secretRef"]) != 1 => {
-            ("", "must have either configMapRef or secretRef")
-        }
-        "core.v1.DownwardAPIVolumeFile" if count(&["fieldRef", "resourceFieldRef"]) != 1 => {
-            ("", "must have either fieldRef or resourceFieldRef")
-        }
-        "core.v1.VolumeProjection" if value.as_object().is_some_and(|sources| sources.len() > 1) => {
-            ("", "may have only one source")
-        }
-        "core.v1.VolumeMount" if count(&["subPath", "subPathExpr"]) > 1 => {
-            ("subPathExpr", "cannot be set together with subPath")
-        }
-        "core.v1.EndpointSubset" if list("addresses").is_empty() && list("notReadyAddresses").is_empty() => {
-            ("", "must have addresses or notReadyAddresses")
-        }
-        "core.v1.ConfigMap"
-            if value["binaryData"]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .any(|(key, _)| value["data"].get(key).is_some()) =>
-        {
-            ("", "a key cannot be in both data and binaryData")
-        }
-        "apps.v1.DeploymentSpec"
-            if has("progressDeadlineSeconds")
-                && value["progressDeadlineSeconds"].as_i64() <= value["minReadySeconds"].as_i64() =>
-        {
-            ("progressDeadlineSeconds", "must be greater than minReadySeconds")
-        }
         _ => return None,
     })
 }

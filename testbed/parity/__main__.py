@@ -11,6 +11,7 @@ from pathlib import Path
 
 import cases
 import differences
+import generated
 import reference
 from cases import Case, CaseError
 from differences import Known
@@ -23,6 +24,7 @@ LISTS = "intended.yaml", "gaps.yaml"
 # Set inside --shell: the process that holds the running reference.
 HOLDER = "SKEIN_PARITY_REFERENCE"
 CONCURRENT_CASES = 4
+GENERATED_PERCENT = 10
 LINE_WIDTH = 400
 
 
@@ -36,13 +38,13 @@ def run(case: Case, skein: Server, peer: Server) -> list[str] | CaseError:
         return error
     left, right = Normalizer(repr(case)), Normalizer(repr(case))
     return [
-        f"{case.name}#{number} {line}".replace(namespace, "${namespace}")
+        f"{case.name}#{step.label or number} {line}".replace(namespace, "${namespace}")
         for number, (step, our, their) in enumerate(zip(case.steps, ours, theirs, strict=True), 1)
         for line in differences.between(left.response(our), right.response(their), step.compare)
     ]
 
 
-def check(selected: list[Case], known: list[Known], skein: Server, peer: Server, *, complete: bool) -> bool:
+def check(selected: list[Case], known: list[Known], skein: Server, peer: Server, *, complete: bool, sampled: bool) -> bool:
     """Prints what is wrong and a summary. Returns whether the test passed."""
     with ThreadPoolExecutor(CONCURRENT_CASES) as threads:
         results = list(threads.map(lambda case: run(case, skein, peer), selected))
@@ -54,6 +56,7 @@ def check(selected: list[Case], known: list[Known], skein: Server, peer: Server,
     used = {entry for entries in listed.values() for entry in entries}
     # A line with a wildcard in its case may be about a case that did not run.
     stale = [e for e in known if e not in used and ((complete and not errors) or any(map(e.concerns, played)))]
+    stale = [entry for entry in stale if not (sampled and entry.pattern.startswith(generated.TOPIC))]
 
     log = reference.LOGS / "differences.txt"
     log.write_text("".join(f"{listed[line][0].file if listed[line] else 'unlisted'} {line}\n" for line in found))
@@ -75,10 +78,12 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="parity", description=__doc__)
     parser.add_argument("prefixes", nargs="*", metavar="TOPIC[/CASE]", help="run only the cases whose names start with this")
     parser.add_argument("--shell", action="store_true", help="keep both servers running and open a shell")
+    parser.add_argument("--seed", type=int, default=0, help="chooses the steps of the generated cases")
+    parser.add_argument("--percent", type=int, default=GENERATED_PERCENT, help="how many of the generated steps to run")
     arguments = parser.parse_args()
     if "KUBECONFIG" not in os.environ:
         parser.error("KUBECONFIG is not set: run `make parity`")
-    everything = cases.load(HERE / "cases")
+    everything = cases.load(HERE / "cases") + generated.load(arguments.seed, arguments.percent)
     known = [entry for name in LISTS for entry in differences.load(HERE / name)]
     for prefix in arguments.prefixes:
         if not any(case.name.startswith(prefix) for case in everything):
@@ -88,7 +93,8 @@ def main() -> int:
 
     def compare(holder: int) -> int:
         peer = reference.connect(holder, admin)
-        return 0 if check(selected, known, Server(admin), peer, complete=selected == everything) else 1
+        sampled = arguments.percent < 100 or arguments.seed != 0
+        return 0 if check(selected, known, Server(admin), peer, complete=selected == everything, sampled=sampled) else 1
 
     if HOLDER in os.environ:
         return compare(int(os.environ[HOLDER]))

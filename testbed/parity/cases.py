@@ -41,8 +41,12 @@ class Step:
     events: int | None = None
     until: dict[str, Json] | str = field(default_factory=dict)
     compare: list[str] | None = None
+    # Names a generated step, for which any status is expected.
+    label: str | None = None
 
     def expects(self, status: Json) -> bool:
+        if self.label:
+            return True
         return status == self.status if self.status else status in range(200, 300)
 
     def request(self, variables: dict[str, Json]) -> Request:

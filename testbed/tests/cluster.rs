@@ -17,6 +17,8 @@ mod cli_compatibility;
 mod cli_output;
 #[path = "cluster/cluster_network.rs"]
 mod cluster_network;
+#[path = "cluster/conformance.rs"]
+mod conformance;
 #[path = "cluster/container_data.rs"]
 mod container_data;
 #[path = "cluster/containers.rs"]

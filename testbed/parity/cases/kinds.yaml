@@ -1,4 +1,4 @@
-# ReplicationController, PodTemplate and events.k8s.io. Scheduling gates keep pods from starting.
+# ReplicationController, PodTemplate, events.k8s.io and CSI objects. Scheduling gates keep pods from starting.
 .templates:
   - &table {headers: {Accept: "application/json;as=Table;v=v1;g=meta.k8s.io"}}
   - &template
@@ -27,7 +27,7 @@ controller:
   - *controller
   - *settled
   - {GET: v1/replicationcontrollers/a/status, compare: [status]}
-  - {<<: *table, GET: "v1/replicationcontrollers?includeObject=None"}
+  - {<<: *table, GET: "v1/replicationcontrollers?includeObject=None", compare: [rows]}
   - {GET: "v1/replicationcontrollers?fieldSelector=status.replicas=1", compare: [items.0.metadata.name]}
   - {GET: v1/replicationcontrollers/a/scale}
   - {PATCH: v1/replicationcontrollers/a/scale, type: merge, body: {spec: {replicas: 2}}, compare: [spec]}
@@ -57,7 +57,7 @@ controller-pod-security:
 pod-template:
   - {POST: v1/podtemplates, body: {kind: PodTemplate, metadata: {name: a}, template: *template}}
   - {PATCH: v1/podtemplates/a, type: strategic, set: {template.spec.containers: [{name: a, image: "a:2"}]}}
-  - {<<: *table, GET: "v1/podtemplates?includeObject=None"}
+  - {<<: *table, GET: "v1/podtemplates?includeObject=None", compare: [rows]}
   - {PATCH: v1/podtemplates/a, type: merge, set: {template.spec.containers: []}, status: 422}
   - {DELETE: v1/podtemplates/a, compare: []}
 event-in-both-versions:
@@ -71,7 +71,7 @@ event-in-both-versions:
   - {PATCH: events.k8s.io/v1/events/a, type: strategic, body: {series: {count: 2, lastObservedTime: "2120-01-01T00:00:01.000000Z"}}, save: event}
   - {<<: *table, GET: "events.k8s.io/v1/events?fieldSelector=regarding.kind=Pod&includeObject=Object", compare: [rows.0.object, rows.0.cells.3, rows.0.cells.5]}
   - {PUT: events.k8s.io/v1/events/a, body: "${event}", set: {series.count: 3}}
-  - {PATCH: events.k8s.io/v1/events/a, type: merge, body: {note: other}, status: 422}
+  - {PATCH: events.k8s.io/v1/events/a, type: merge, body: {note: other}, status: 422, compare: [reason]}
   - {DELETE: "events.k8s.io/v1/events?labelSelector=app", compare: [items.0.note, apiVersion]}
   - {GET: v1/events/a, status: 404}
 event-of-the-core-version:
@@ -83,5 +83,24 @@ event-of-the-core-version:
 event-invalid:
   - {<<: *event, set: {eventTime: null}, status: 422, compare: [details.causes.0.field]}
   - {<<: *event, set: {type: Odd}, status: 422, compare: [details.causes.0.field]}
-  - {<<: *event, set: {deprecatedCount: 1}, status: 422, compare: [details.causes.0.field]}
+  - {<<: *event, set: {deprecatedCount: 1}, status: 422, compare: [reason]}
   - {<<: *event, POST: "events.k8s.io/v1/events?fieldValidation=Strict", set: {message: m}, status: 400, compare: []}
+columns:
+  - {<<: *table, GET: v1/replicationcontrollers, compare: [columnDefinitions.1.name, columnDefinitions.7.name, columnDefinitions.8]}
+  - {<<: *table, GET: v1/podtemplates, compare: [columnDefinitions.3.name, columnDefinitions.4]}
+csi-driver:
+  - {POST: /apis/storage.k8s.io/v1/csidrivers, body: {kind: CSIDriver, metadata: {name: "${namespace}"}, spec: {}}}
+  - {<<: *table, GET: "/apis/storage.k8s.io/v1/csidrivers/${namespace}?includeObject=None", compare: [rows]}
+csi-volume-is-bound:
+  - POST: /api/v1/persistentvolumes
+    body: {kind: PersistentVolume, metadata: {name: "${namespace}"}, spec: {storageClassName: "${namespace}", capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], csi: {driver: a.test, volumeHandle: h}}}
+    compare: [spec]
+  - POST: v1/persistentvolumeclaims
+    body: {kind: PersistentVolumeClaim, metadata: {name: a}, spec: {storageClassName: "${namespace}", volumeName: "${namespace}", accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
+  - {AWAIT: v1/persistentvolumeclaims/a, until: {status.phase: Bound}}
+review-as-table:
+  <<: *table
+  POST: /apis/authorization.k8s.io/v1/selfsubjectaccessreviews
+  body: {kind: SelfSubjectAccessReview, spec: {nonResourceAttributes: {path: /, verb: get}}}
+  status: 406
+  compare: [reason]

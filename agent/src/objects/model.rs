@@ -37,6 +37,10 @@ impl Model {
         decoded(self.kind, document, validation)
     }
 
+    pub fn topology(&self) -> api::managed::Topology {
+        api::managed::Topology::of(self.kind)
+    }
+
     pub fn default(&self, object: &mut Object) {
         match self.is_legacy {
             true => defaults::apply_legacy(self.kind.type_name, &mut object.0),

@@ -100,7 +100,9 @@ pub(crate) async fn answer(
     };
     let answer = match reply {
         Ok(answer) => answer,
-        Err(ApiError::NoSuchPath) if !path.ends_with('z') => http::plain(404, "404 page not found\n"),
+        Err(ApiError::NoSuchPath) if !path.ends_with('z') && !path::is_in_builtin_group(&path) => {
+            http::plain(404, "404 page not found\n")
+        }
         Err(error) => http::status(&error),
     };
     entry.code = Some(answer.status().as_u16());

@@ -148,6 +148,13 @@ impl ApiError {
         }
     }
 
+    /// Blames the patch if its result cannot be decoded.
+    pub fn of_patched(self, kind: &crate::Kind, name: &str) -> ApiError {
+        let ApiError::BadRequest(message) = self else { return self };
+        let causes = vec![Cause { reason: "FieldValueInvalid", message, field: "patch".into() }];
+        ApiError::Invalid { kind: kind.kind.into(), group: kind.group.into(), name: name.into(), causes }
+    }
+
     /// The `Status` document of this error.
     pub fn to_status(&self) -> Value {
         let (code, reason) = self.code_and_reason();
@@ -200,7 +207,7 @@ impl ApiError {
                 "causes": [{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}],
                 "retryAfterSeconds": 1,
             })),
-            ApiError::NotAcceptable => Some(json!({})),
+            ApiError::NotAcceptable | ApiError::NoSuchPath => Some(json!({})),
             ApiError::Unavailable(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Starting => Some(json!({
                 "causes": [{"reason": STARTING, "message": self.to_string()}],

@@ -180,3 +180,19 @@
     discovery/* body*.resources[servicecidrs*]: absent != {*}
     discovery/* body*.resources[pods*binding]: absent != {*}
     discovery/* body*.resources[pods*resize]: absent != {*}
+
+- reason: kube-apiserver's advisory warnings about valid objects are missing, such as those about fractions of bytes.
+  differences: |
+    generated/* warnings: [] != [*]
+
+- reason: A load balancer whose traffic policy is Local gets no healthCheckNodePort, because nothing would answer on it.
+  differences: |
+    generated/load-balancer#* body.spec.healthCheckNodePort: absent != *
+
+- reason: An image name that cannot be parsed gets the pull policy of one without a tag.
+  differences: |
+    generated/*image='Not/valid/!' body*.imagePullPolicy: "Always" != "IfNotPresent"
+
+- reason: A change of a pod's ephemeral containers outside their subresource is dropped instead of refused.
+  differences: |
+    generated/pod#*:spec.ephemeralContainers=* status: 200 != 422

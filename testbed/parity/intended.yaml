@@ -129,3 +129,99 @@
 - reason: skein warns about security settings and volume types that it does not implement.
   differences: |
     pod-security/checks#* warnings: ["299 - \"spec.* this release*"] != []
+
+- reason: skein words these messages itself too.
+  differences: |
+    objects/finalizer-added-during-deletion#3 body.details.causes: [*"metadata.finalizers"*] != [*"metadata.finalizers"*]
+    objects/finalizer-added-during-deletion#3 body.message: "*" != "*"
+    validation/unqualified-finalizer#1 body*.message: "*" != "*"
+    validation/pod-bad-sysctl#1 body*.message: "*" != "*"
+    validation/pod-bad-toleration#1 body*.message: "*" != "*"
+    validation/pod-several-mistakes#1 body*.message: "*" != "*"
+    validation/lease-zero-duration#1 body*.message: "*" != "*"
+    validation/ingress-empty#1 body*.message: "*" != "*"
+    lists/pages#7 body.message: "*" != "*"
+    lists/match-without-version#1 body*.message: "*" != "*"
+
+- reason: When a patched object cannot be decoded, the error names the object. kube-apiserver quotes all of it instead.
+  differences: |
+    field-validation/patch#3 body.*: "*" != *
+    patches/wrong-type#2 body.*: "*" != *
+
+- reason: skein warns about what it stores without effect, and about objects that an object refers to.
+  differences: |
+    generated/* warnings: [*this release*] != []
+    generated/* warnings: [*priority*] != []
+    generated/ingress#* warnings: [*already belongs*] != []
+    kinds/csi-* warnings: [*nothing mounts*] != []
+
+- reason: In a dry run, kube-apiserver returns made-up addresses and ports, and skein ones that are free.
+  differences: |
+    generated/* body.spec.clusterIP*: "<address of *" != "<address of *"
+    generated/* body.spec.ports[*].nodePort: "<port of *" != *
+
+- reason: These fields are enabled in Kubernetes 1.35, whose schema skein serves, or need a feature gate. The reference drops them.
+  differences: |
+    generated/autoscaler#*.tolerance=* *: *
+    generated/csi-driver#*nodeAllocatableUpdatePeriodSeconds=* *: *
+    generated/lease#*preferredHolder=* *: *
+    generated/lease#*strategy=* *: *
+    generated/node#*configSource=* *: *
+    generated/pod-*containers.0.restartPolicy=* *: *
+    generated/stateful-set#*maxUnavailable=* *: *
+
+- reason: Pods on a dead node are replaced within seconds, and a node's taints follow from its health. Neither is set by admission.
+  differences: |
+    generated/pod#*spec.tolerations=* body.spec.tolerations*: * != *"node.kubernetes.io/*
+    generated/node#* body.spec.taints*: * != *"node.kubernetes.io/not-ready"*
+
+- reason: skein omits fields that kube-apiserver returns as null. An EndpointSlice always has its list of endpoints.
+  differences: |
+    generated/* body.*: absent != null
+    generated/endpoint-slice#* body.endpoints: [] != null
+
+- reason: A template's serviceAccountName is not copied to its deprecated alias, which would bring it back when it is removed.
+  differences: |
+    generated/*serviceAccount* body*.template.spec.serviceAccount*: absent != "a"
+
+- reason: A pod whose service account is missing is admitted. Only a malformed name is refused.
+  differences: |
+    generated/pod#create:spec.serviceAccount* status: * != 403
+
+- reason: The scheduler evaluates matchLabelKeys itself, so they are not copied into the selector.
+  differences: |
+    generated/pod-placement#*atchLabelKeys=* body.*.labelSelector.matchExpressions: absent != [*]
+
+- reason: An update that only writes an empty list or map in place of an absent one changes nothing.
+  differences: |
+    generated/network-policy#*=[] body.metadata.generation: 1 != 2
+    generated/network-policy#*={} body.metadata.generation: 1 != 2
+    generated/storage-class#*:parameters={} status: 200 != 422
+    generated/autoscaler#*.policies=[] status: 20* != 422
+    generated/pod#*:spec.affinity={} status: 200 != 422
+
+- reason: skein refuses what it cannot provide, rather than running a pod without it.
+  differences: |
+    generated/*hostUsers=false status: 422 != 20*
+    generated/*runtimeClassName=* status: * != *
+    generated/*volumeMode='Block' status: 422 != 20*
+    generated/*ReclaimPolicy='Recycle' status: 422 != 20*
+
+- reason: skein refuses values that kube-apiserver stores, but that fail or are misread later.
+  differences: |
+    generated/*template.metadata.finalizers=* status: 422 != 20*
+    generated/*template.metadata.ownerReferences=* status: 422 != 20*
+    generated/*terminationGracePeriodSeconds=-1 status: 422 != 20*
+    generated/*:spec.loadBalancerIP=* status: 422 != 20*
+    generated/volume#create:spec.local* status: 422 != 201
+    generated/storage-class#create:reclaimPolicy='' status: 422 != 201
+    generated/stateful-set#create:spec.volumeClaimTemplates=[{*},{*}] status: 422 != 201
+    generated/*=[null] status: 400 != *
+
+- reason: Earlier releases accepted these, and they do no harm.
+  differences: |
+    generated/*role#*:rules* status: 20* != 422
+    generated/autoscaler*apiVersion* status: 20* != 422
+    generated/autoscaler*scaleTargetRef*{* status: 20* != 422
+    generated/service#*.nodePort=* status: 20* != 422
+    generated/pod#*:spec.terminationGracePeriodSeconds=* status: 200 != 422

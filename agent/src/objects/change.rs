@@ -44,7 +44,8 @@ impl Objects {
             .change(target, options, |current| {
                 let mut document = patch.with_value(current.0.clone());
                 patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
-                let (object, found) = model.decode(document, options.field_validation)?;
+                let decoded = model.decode(document, options.field_validation);
+                let (object, found) = decoded.map_err(|error| error.of_patched(target.kind, target.name))?;
                 warnings = found;
                 check_identity(target.kind, target.namespace, Some(target.name), &object)?;
                 Ok(object)

@@ -155,3 +155,21 @@ pub fn item(object: Object) -> Value {
     }
     value
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Bed;
+
+    #[test]
+    fn an_expired_token_is_answered_with_one_that_continues_in_the_current_state() {
+        let mut bed = Bed::new(&["a"]);
+        let old = write_token(bed.view().revision().0, "key");
+        bed.create("Node", json!({"metadata": {"name": "b"}}));
+        bed.forget_history();
+        let status = read_token(&bed.view(), &old).unwrap_err().to_status();
+        assert_eq!(status["code"], 410);
+        let new = status["metadata"]["continue"].as_str().unwrap();
+        assert_eq!(read_token(&bed.view(), new), Ok((bed.view().revision().0, Some("key".into()))));
+    }
+}

@@ -109,6 +109,16 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Result<Route, ApiError
     }))
 }
 
+/// Whether the path is below a group version that has built-in kinds. There, a 404 is a `Status`, not plain text.
+pub fn is_in_builtin_group(path: &str) -> bool {
+    let (group, version) = match path.split('/').collect::<Vec<_>>()[..] {
+        ["", "api", version, _, ..] => ("", version),
+        ["", "apis", group, version, _, ..] => (group, version),
+        _ => return false,
+    };
+    api::KINDS.iter().any(|kind| (kind.group, kind.version) == (group, version))
+}
+
 /// Percent-decoding (RFC 3986); a broken escape is kept as it is.
 pub(super) fn unescape(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());

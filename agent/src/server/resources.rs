@@ -102,8 +102,13 @@ pub(super) fn freshness(query: &Query) -> Result<Freshness, ApiError> {
 /// The exact revision that is requested, if any.
 fn exactly(query: &Query) -> Result<Option<u64>, ApiError> {
     match (query.get("resourceVersionMatch"), query.number("resourceVersion")?) {
+        (None, Some(1..)) if query.get("continue").is_some() => Err(ApiError::BadRequest(
+            "a continue token has its own resourceVersion: omit the parameter".into(),
+        )),
         (Some("Exact"), None | Some(0)) => {
-            Err(ApiError::BadRequest("resourceVersionMatch=Exact needs a resourceVersion above 0".into()))
+            let cause =
+                api::Cause::forbidden("resourceVersionMatch", "Exact needs a resourceVersion above 0");
+            write_options::refuse("ListOptions", vec![cause]).map(|()| None)
         }
         (Some("Exact"), revision) => Ok(revision),
         _ => Ok(None),

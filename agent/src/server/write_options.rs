@@ -121,7 +121,7 @@ fn manager_of(agent: &str) -> String {
     if name.is_empty() { "unknown".into() } else { name }
 }
 
-fn refuse(kind: &str, causes: Vec<Cause>) -> Result<(), ApiError> {
+pub fn refuse(kind: &str, causes: Vec<Cause>) -> Result<(), ApiError> {
     if causes.is_empty() {
         return Ok(());
     }

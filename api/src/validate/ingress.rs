@@ -12,9 +12,11 @@ pub fn check(ingress: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     match ingress.0["spec"].get("defaultBackend") {
         Some(said) => causes.extend(backend("spec.defaultBackend", said)),
-        None if ingress.list("/spec/rules").is_empty() => {
-            causes.push(Cause::required("spec", "either rules or defaultBackend must be specified"))
-        }
+        None if ingress.list("/spec/rules").is_empty() => causes.push(Cause::invalid(
+            "spec",
+            &Value::Null,
+            "either rules or defaultBackend must be specified",
+        )),
         None => {}
     }
     for (at, rule) in super::items("spec", &ingress.0["spec"], "rules") {

@@ -5,6 +5,7 @@ placeholder of a uid, version, name or address names the step that first showed 
 """
 
 import re
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 
 from reference import SERVICE_RANGE
@@ -104,6 +105,7 @@ def _by_manager(entries: list[Json]) -> dict[str, Json]:
     return {"/".join(str(part) for key in identity if (part := get(entry, key))): entry for entry in ours}
 
 
+@lru_cache(maxsize=None, typed=True)
 def _placeholder(path: str, value: Json) -> str | None:
     if isinstance(value, int):
         allocated = path.endswith((".ports.nodePort", ".spec.healthCheckNodePort")) and value in NODE_PORTS

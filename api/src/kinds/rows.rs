@@ -153,6 +153,7 @@ pub static KINDS: [Kind; 45] = [
         ],
         columns: tables::EVENT,
         cells: tables::event,
+        validate: validate::event::check,
         ..BASE
     },
     Kind {
@@ -357,6 +358,7 @@ pub static KINDS: [Kind; 45] = [
         counts_generation: true,
         columns: tables::ENDPOINT_SLICE,
         cells: tables::endpoint_slice,
+        validate_update: |old, new| validate::immutable_fields(old, new, &["addressType"]),
         ..BASE
     },
     Kind {
@@ -380,7 +382,6 @@ pub static KINDS: [Kind; 45] = [
         singular: "csidriver",
         namespaced: false,
         type_name: "storage.v1.CSIDriver",
-        counts_generation: true,
         idle: true,
         columns: tables::CSI_DRIVER,
         cells: tables::storage::csi_driver,
@@ -465,6 +466,7 @@ pub static KINDS: [Kind; 45] = [
         idle: true,
         columns: tables::RUNTIME_CLASS,
         cells: tables::rest::runtime_class,
+        validate_update: |old, new| validate::immutable_fields(old, new, &["handler"]),
         ..BASE
     },
     Kind {

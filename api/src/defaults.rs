@@ -92,6 +92,7 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
             );
         }
         "core.v1.ServiceSpec" => service(map),
+        "core.v1.LimitRangeItem" => crate::limit_range::complete(map),
         "autoscaling.v2.HorizontalPodAutoscalerSpec"
             if map.get("metrics").is_none_or(|all| all[0].is_null()) =>
         {

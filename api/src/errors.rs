@@ -100,6 +100,9 @@ pub enum ApiError {
     OutcomeUnknown(String),
     #[error("{0}")]
     Internal(String),
+    /// An admission webhook rejected the request, with a code, reason and details of its own choice.
+    #[error("{message}")]
+    Webhook { code: u16, reason: String, message: String, details: Option<Box<Value>> },
 }
 
 fn subject(resource: &str, name: &str) -> String {
@@ -137,6 +140,7 @@ impl ApiError {
             ApiError::Unavailable(_) | ApiError::Starting => (503, "ServiceUnavailable"),
             ApiError::OutcomeUnknown(_) => (504, "Timeout"),
             ApiError::Internal(_) => (500, "InternalError"),
+            ApiError::Webhook { code, .. } => (*code, ""),
         }
     }
 
@@ -147,6 +151,13 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": self.to_string(), "reason": reason, "code": code,
         });
+        match self {
+            ApiError::Webhook { reason, .. } if reason.is_empty() => {
+                status.as_object_mut().map(|status| status.remove("reason"));
+            }
+            ApiError::Webhook { reason, .. } => status["reason"] = json!(reason),
+            _ => {}
+        }
         if let Some(details) = self.details() {
             status["details"] = details;
         }
@@ -177,6 +188,7 @@ impl ApiError {
                 "causes": [{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}],
                 "retryAfterSeconds": 1,
             })),
+            ApiError::Webhook { details, .. } => details.as_deref().cloned(),
             ApiError::Unavailable(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Starting => Some(json!({
                 "causes": [{"reason": STARTING, "message": self.to_string()}],

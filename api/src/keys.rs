@@ -28,6 +28,18 @@ pub fn prefix(kind: &Kind, namespace: Option<&str>) -> String {
     }
 }
 
+/// The prefix of a resource in one namespace. The resource need not be served.
+pub fn prefix_of_resource(group: &str, plural: &str, namespace: &str) -> String {
+    let group = if group.is_empty() { "core" } else { group };
+    format!("{OBJECTS}{group}/{plural}/{namespace}/")
+}
+
+/// The namespace in the key of a namespaced object, whatever its kind.
+pub fn namespace_of(key: &str) -> Option<&str> {
+    let mut parts = key.strip_prefix(OBJECTS)?.splitn(4, '/').skip(2);
+    parts.next().filter(|_| parts.next().is_some())
+}
+
 /// The kind, namespace and name in a key; `None` if it is not an object key.
 pub fn parse(key: &str) -> Option<(&'static Kind, &str, &str)> {
     let mut parts = key.strip_prefix(OBJECTS)?.splitn(3, '/');

@@ -10,7 +10,16 @@ pub fn is_extended(name: &str) -> bool {
 
 /// The sum over containers and sidecars, or the peak of an init container and the sidecars started before it, if that is higher.
 pub fn request(spec: PodSpec<'_>, name: &str) -> Quantity {
-    let of = |container: Container<'_>| container.resources().requests().quantity(name).unwrap_or_default().0;
+    total(spec, |container| container.resources().requests().quantity(name))
+}
+
+/// Like [`request`], for limits.
+pub fn limit(spec: PodSpec<'_>, name: &str) -> Quantity {
+    total(spec, |container| container.resources().limits().quantity(name))
+}
+
+fn total(spec: PodSpec<'_>, amount: impl Fn(Container<'_>) -> Option<Quantity>) -> Quantity {
+    let of = |container: Container<'_>| amount(container).unwrap_or_default().0;
     let (mut sidecars, mut peak) = (0_i128, 0);
     for container in spec.init_containers() {
         let with_sidecars = sidecars.saturating_add(of(container));

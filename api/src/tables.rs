@@ -7,6 +7,7 @@ use crate::duration::{age, human};
 use crate::kinds::{Column, Kind};
 use crate::object::Object;
 
+pub(crate) mod admission;
 pub(crate) mod rest;
 pub mod storage;
 pub(crate) mod workload;
@@ -180,7 +181,6 @@ pub const AUTOSCALER: &[Column] = &[
     column("Replicas"),
     AGE,
 ];
-pub const RESOURCE_QUOTA: &[Column] = &[NAME, column("Request"), column("Limit"), AGE];
 pub const INGRESS: &[Column] =
     &[NAME, column("Class"), column("Hosts"), column("Address"), column("Ports"), AGE];
 pub const INGRESS_CLASS: &[Column] = &[NAME, column("Controller"), column("Parameters"), AGE];

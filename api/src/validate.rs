@@ -13,11 +13,13 @@ pub mod network;
 pub mod network_policy;
 mod placement;
 pub(crate) mod pod;
+pub mod quota;
 pub mod rbac;
 pub mod scheduling;
 pub mod service;
 pub mod sets;
 pub mod volume;
+pub mod webhooks;
 pub mod workload;
 
 use serde_json::{Value, json};

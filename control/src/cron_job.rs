@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::cache::Cached;
 use super::key::ObjectKey;
 use super::step::{Context, Step};
-use super::{conditions, garbage, removal, template};
+use super::{admission, conditions, garbage, removal, template};
 
 /// The scheduled time of a run. Jobs that users create from the template lack this annotation.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -147,6 +147,7 @@ fn start(
         step.wake_at(next);
     }
     let due = due.filter(|due| is_within_deadline(cx, cron, *due))?;
+    let before = (running.clone(), step.writes.len(), step.events.len());
     match spec.concurrency_policy() {
         // The run starts when the previous one has finished, if it is still within its deadline.
         ConcurrencyPolicy::Forbid if !running.is_empty() => return None,
@@ -156,9 +157,18 @@ fn start(
     let times = std::iter::successors(schedule.next(last, &zone), |time| schedule.next(*time, &zone));
     let missed: Vec<Timestamp> = times.take_while(|time| *time < due).take(MAX_MISSED + 1).collect();
     record_missed(cron, &missed, step);
+    let job = create(cx, cron, due, &zone, step);
+    // The run stays due, and replaces nothing yet.
+    if step.admission.is_held() {
+        *running = before.0;
+        step.writes.truncate(before.1);
+        step.events.truncate(before.2);
+        admission::report(cron, "FailedCreate", step);
+        return None;
+    }
     CronJob::edit(object).status().last_schedule_time().set(&rfc3339(due));
     step.read_namespace(cron.object.namespace());
-    create(cx, cron, due, &zone, step)
+    job
 }
 
 /// Runs up to this time have been handled, or predate the current schedule.
@@ -212,6 +222,7 @@ fn create(
         step.warn((cron.kind, &cron.object), "FailedCreate", message);
         return None;
     }
+    let new = admission::admit(cx, cron, new, step)?;
     step.record_event((cron.kind, &cron.object), "SuccessfulCreate", format!("Created job {name}"));
     step.put(new.key, new.kind, new.object.clone());
     Some(new.object)

@@ -197,7 +197,7 @@ impl<'a> Reconciler<'a> {
 
     fn create(&self, target: &NodePods<'_>, step: &mut Step) {
         let namespace = self.set.object.namespace();
-        if !step.has_capacity() || !self.cx.is_namespace_active(namespace) {
+        if !step.has_capacity() || step.admission.is_stalled || !self.cx.is_namespace_active(namespace) {
             return;
         }
         let mut template = self.template.clone();
@@ -213,6 +213,7 @@ impl<'a> Reconciler<'a> {
             .set_json(selector);
         let prefix = format!("{}-", self.set.object.name());
         let new = template::generated_pod(self.cx, self.set, edit.view(), &prefix);
+        let Some(new) = crate::admission::admit(self.cx, self.set, new, step) else { return };
         step.record_pod((self.set.kind, &self.set.object), "SuccessfulCreate", "Created", &new.object);
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);

@@ -75,13 +75,13 @@ struct Rollout<'a> {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let Some(cached) = cx.cached(key) else { return Step::default() };
     let mut rollout = Rollout::read(cx, cached);
+    let mut step = Step::default();
     if !cached.object.is_deleting() {
-        rollout.choose_current();
+        rollout.choose_current(&mut step);
         rollback::track(&mut rollout);
         rolling::scale(&mut rollout);
         rollout.prune_history();
     }
-    let mut step = Step::default();
     status::write(&mut rollout, &mut step);
     rollback::act(&mut rollout, &mut step);
     rollout.into_step(key, step)
@@ -145,14 +145,14 @@ impl<'a> Rollout<'a> {
     }
 
     /// Finds or creates the set with the current template.
-    fn choose_current(&mut self) {
+    fn choose_current(&mut self, step: &mut Step) {
         let desired = template_without_hash(&self.object);
         self.current = self.sets.iter().position(|set| template_without_hash(&set.object) == desired);
         if self.current.is_none()
             && !self.spec().paused()
             && self.cx.is_namespace_active(self.object.namespace())
         {
-            self.create_current();
+            self.create_current(step);
         }
         self.update_current_revision();
         let seconds = self.spec().min_ready_seconds().unwrap_or(0);
@@ -168,7 +168,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    fn create_current(&mut self) {
+    fn create_current(&mut self, step: &mut Step) {
         let ((name, hash), spec) = (self.unused_hash(), self.spec());
         let mut set = Object(json!({
             "metadata": {"name": name, "ownerReferences": [template::controller_reference(self.cached)]},
@@ -182,6 +182,9 @@ impl<'a> Rollout<'a> {
         edit.metadata().labels().set(spec.template().metadata().labels());
         set.set_label(HASH, &hash);
         let created = template::complete(self.cx, ReplicaSet::KIND, self.object.namespace(), set);
+        if !crate::admission::charge(self.cx, created.kind, &created.object, step) {
+            return crate::admission::report(self.cached, "FailedCreate", step);
+        }
         self.sets.push(Set {
             key: created.key,
             before: None,

@@ -55,7 +55,7 @@ impl Forecaster {
                 control.update_cache(entry.key(), Some(entry));
             }
         }
-        control.eviction_paused = eviction_paused;
+        (control.eviction_paused, control.is_simulation) = (eviction_paused, true);
         let (cache, mut ready, mut terminating) = (&control.cache, BTreeMap::new(), Vec::new());
         for (key, pod) in cache.of_kind(Pod::KIND) {
             if is_serving(cache, pod) {

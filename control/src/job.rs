@@ -22,7 +22,7 @@ use super::replica_set::{
     set_replica_failure, template_rejection, unscheduled_allowance, unscheduled_limit_message,
 };
 use super::step::{Context, Step};
-use super::{garbage, removal, template};
+use super::{admission, garbage, removal, template};
 use counts::Pods;
 
 /// Seconds to wait after the first failure. The delay doubles with each further one.
@@ -163,10 +163,11 @@ fn create(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, step: &
             continue;
         }
         let mut pod = new_pod(cx, job, pods, index);
-        if !step.has_capacity() {
+        if !step.has_capacity() || step.admission.is_stalled {
             return;
         }
         tracking::track(cx, &mut pod.object);
+        let Some(pod) = admission::admit(cx, job, pod, step) else { continue };
         step.record_pod((job.kind, &job.object), "SuccessfulCreate", "Created", &pod.object);
         step.put(pod.key, pod.kind, pod.object);
     }

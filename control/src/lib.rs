@@ -11,6 +11,7 @@
 //! write in flight is not written again until the local state shows the result; and the agent proposes with
 //! the leader's epoch.
 
+pub mod admission;
 mod api_service;
 pub mod autoscaler;
 mod balancers;
@@ -38,6 +39,7 @@ mod pod;
 mod pod_security;
 mod priority;
 mod queue;
+pub mod quota;
 pub mod rebalance;
 mod removal;
 mod replica_set;
@@ -65,7 +67,8 @@ pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::directory;
 
-use cache::Cache;
+use admission::{Admissions, Tickets};
+use cache::{Cache, Cached};
 use draft::{Draft, InFlight};
 use key::ObjectKey;
 use outages::Outages;
@@ -99,6 +102,9 @@ pub struct Control {
     version: Version,
     outages: Outages,
     rebalancer: RefCell<Rebalancer>,
+    admissions: Admissions,
+    /// Nothing is stored, and no webhook is called.
+    is_simulation: bool,
 }
 
 impl Control {
@@ -128,6 +134,8 @@ impl Control {
             version: view.version(),
             outages: Outages::default(),
             rebalancer: RefCell::default(),
+            admissions: Admissions::default(),
+            is_simulation: false,
         };
         for entry in view.prefix(keys::OBJECTS.as_bytes(), None).filter(is_wanted) {
             control.update_cache(entry.key(), Some(entry));
@@ -149,6 +157,7 @@ impl Control {
     pub fn observe(&mut self, change: &Change) {
         self.outages.observe(change);
         self.work_queue.queue.extend(self.rebalancer.get_mut().observe(change).then_some(Work::Rebalance));
+        self.work_queue.queue.extend(quota::affected_by(&self.cache, change).map(Work::Quota));
         if change.key().starts_with(key::MEMBERS.as_bytes()) {
             self.work_queue.queue.extend(queue::on_member(&self.cache));
             queue::on_unreachable_nodes(&self.cache, &mut self.work_queue.queue);
@@ -170,6 +179,7 @@ impl Control {
             self.queue_all();
         }
         self.fire_due_timers(now);
+        self.admissions.expire(now.millis);
         let mut draft = Draft::new(&self.pending_writes);
         let mut write_counts: BTreeMap<Work, u32> = BTreeMap::new();
         let mut is_throttled = false;
@@ -204,6 +214,16 @@ impl Control {
         self.pending_writes.record_result(id, result);
     }
 
+    /// The objects to send to webhooks after a `plan`, and the events about refusals that belong to no transaction.
+    pub fn take_admissions(&mut self) -> (Vec<admission::Request>, Vec<EventRecord>) {
+        (std::mem::take(&mut self.admissions.requests), std::mem::take(&mut self.admissions.events))
+    }
+
+    /// Records the object that the webhooks admitted, or why they did not, for the next `plan`.
+    pub fn record_admission(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) {
+        self.work_queue.queue.extend(self.admissions.answer(id, result, now_ms));
+    }
+
     /// When to plan again even without a change, in monotonic milliseconds.
     pub fn next_wake(&self) -> Option<u64> {
         let timer = self.timers.first().map(|(at, _)| *at);
@@ -222,12 +242,15 @@ impl Control {
             version: view.version(),
             view,
             outages,
+            tickets: Tickets::NONE,
+            is_simulation: self.is_simulation,
         }
     }
 
     fn reconcile(&self, view: &View, now: Now, work: &Work) -> Vec<Step> {
-        let cx = self.context(view, now);
+        let cx = Context { tickets: self.admissions.of(work), ..self.context(view, now) };
         match work {
+            Work::Quota(namespace) => quota::reconcile(&cx, namespace),
             Work::Node(name) => nodes::reconcile(&cx, name),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],
             Work::ReplicaSet(key) => vec![replica_set::reconcile(&cx, key)],
@@ -274,6 +297,7 @@ impl Control {
         if step.requeue {
             self.work_queue.queue.insert(work.clone());
         }
+        self.admissions.note(work, &mut step.admission);
         let is_blocked = self.pending_writes.conflicts_with(&step) || draft.recreates(&step);
         queue::delays::track(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
         if step.writes.is_empty() && step.raw_deletes.is_empty() {
@@ -284,6 +308,7 @@ impl Control {
             return false;
         }
         draft.add(&mut step, &self.cache);
+        self.admissions.use_up(work, &step.admission);
         for (key, write) in step.writes {
             self.write(key, write);
         }
@@ -298,13 +323,13 @@ impl Control {
                 self.cache.put(key.clone(), kind, object, revision)
             }
         };
-        queue::on_change(
-            &self.cache,
-            &key,
-            before.as_ref(),
-            self.cache.get(&key),
-            &mut self.work_queue.queue,
-        );
+        self.on_change(&key, before.as_ref());
+    }
+
+    fn on_change(&mut self, key: &ObjectKey, before: Option<&Cached>) {
+        let (after, queue) = (self.cache.get(key), &mut self.work_queue.queue);
+        queue::on_change(&self.cache, key, before, after, queue);
+        after.or(before).into_iter().for_each(|cached| self.admissions.on_change(cached, queue));
     }
 
     /// Updates the cache from one key of the store.
@@ -320,7 +345,7 @@ impl Control {
         };
         let after = self.cache.get(&key);
         if before.as_ref().map(|cached| &cached.object) != after.map(|cached| &cached.object) {
-            queue::on_change(&self.cache, &key, before.as_ref(), after, &mut self.work_queue.queue);
+            self.on_change(&key, before.as_ref());
         }
     }
 

@@ -156,6 +156,10 @@ impl PodInfo {
     }
 }
 
+pub fn has_ended(pod: &Object) -> bool {
+    matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed)
+}
+
 fn ready_since(pod: &Object) -> Option<Timestamp> {
     let ready = Pod::of(pod).status().conditions().find(|condition| condition.type_() == "Ready")?;
     (ready.status() == True)

@@ -6,6 +6,7 @@ use api::pod_security::Policy;
 use api::typed::PodTemplateSpec;
 use raft_store::version;
 
+use super::admission;
 use super::step::{Context, namespace_key};
 
 /// Why a pod may not be created in this namespace. The text has no generated name in it, so it is the same on
@@ -13,4 +14,9 @@ use super::step::{Context, namespace_key};
 pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) -> Option<String> {
     let namespace = cx.cached(&namespace_key(namespace)).filter(|_| cx.version >= version::ACCESS_CONTROL)?;
     Some(format!("pods is forbidden: violates {}", Policy::of(&namespace.object).enforce.violation(pod)?))
+}
+
+/// Like [`rejection`], before the pod exists. A pod that a webhook may change is judged afterwards, by [`admission`].
+pub fn of_template(cx: &Context<'_>, namespace: &str, template: PodTemplateSpec<'_>) -> Option<String> {
+    rejection(cx, namespace, template).filter(|_| !admission::may_mutate(cx, namespace, template))
 }

@@ -11,8 +11,8 @@ use api::pod_security::Policy;
 use api::selector::LabelSelector;
 use api::typed::{
     AddressPool, ControllerRevision, CronJob, DaemonSet, Deployment, EndpointSlice, Endpoints, Event, Image,
-    Ingress, IngressClass, Job, Namespace, Node, PersistentVolumeClaim, Pod, PodDisruptionBudget,
-    PriorityClass, ReplicaSet, Service, StatefulSet, Workload,
+    Ingress, IngressClass, Job, MutatingWebhookConfiguration, Namespace, Node, PersistentVolumeClaim, Pod,
+    PodDisruptionBudget, PriorityClass, ReplicaSet, ResourceQuota, Service, StatefulSet, Workload,
 };
 
 use super::cache::{Cache, Cached, has_labels, owner_uids};
@@ -21,13 +21,16 @@ use super::job::markers;
 use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodInfo;
+use super::replica_set::REPLICA_FAILURE;
 use super::step::namespace_key;
-use super::{api_service, balancers, default_objects, priority};
+use super::{api_service, balancers, conditions, default_objects, priority};
 
 /// One reconciliation to run. The variants are in order of priority: deleting pods comes before creating them, creating before
 /// scheduling, and status reports come last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Work {
+    /// The quotas of a namespace. They come first, because creations are charged to their status.
+    Quota(String),
     Node(String),
     Collect(ObjectKey),
     Namespace(String),
@@ -184,6 +187,13 @@ pub fn on_change(
                 queue.extend(kinds.filter_map(|(key, cached)| controller(key, cached)));
                 on_unreachable_nodes(cache, queue);
             }
+        }
+        ResourceQuota::ID => drop(queue.insert(Work::Quota(cached.object.namespace().into()))),
+        // A mutating webhook may make rejected pods acceptable.
+        MutatingWebhookConfiguration::ID => {
+            let owners = POD_OWNERS.iter().flat_map(|kind| cache.of_kind(kind));
+            let failing = owners.filter(|(_, owner)| conditions::is_true(&owner.object, REPLICA_FAILURE));
+            queue.extend(failing.filter_map(|(key, cached)| controller(key, cached)));
         }
         // The Job may no longer adopt an orphaned pod that kept the tracking finalizer for it.
         Job::ID => {

@@ -120,8 +120,14 @@ impl Rebalancer {
             let balance = Balance::read(cx, &targets);
             let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
             if let Some(choice) = options.find_map(|(goal, set)| balance.choose(cx, set, goal)) {
-                *self.attempts.entry(choice.set.object.uid().into()).or_default() += 1;
                 moving::start(cx, &choice, step);
+                let attempts = self.attempts.entry(choice.set.object.uid().into()).or_default();
+                match (&step.admission.refusal, step.admission.is_waiting) {
+                    (_, true) => {}
+                    // The other sets must not wait for this one's quota or webhook.
+                    (Some(_), false) => *attempts = MAX_ATTEMPTS,
+                    (None, false) => *attempts += 1,
+                }
                 return self.pause(cx, MOVE_INTERVAL_MS);
             }
             is_deferred =

@@ -17,7 +17,7 @@ pub use super::nodes::is_serving;
 use super::pod::PodInfo;
 use super::rebalance::moving::Move;
 use super::step::{Context, Step};
-use super::{garbage, nodes, pod_security, queue, removal, template};
+use super::{admission, garbage, nodes, pod_security, queue, removal, template};
 
 /// The maximum number of unscheduled pods of one owner, because even those use resources on every node. Further pods are created
 /// as these are scheduled. Tests use a lower limit.
@@ -83,7 +83,7 @@ pub fn unscheduled_limit_message() -> String {
 
 /// Why Pod Security rejects the pods of an owner's template.
 pub fn template_rejection(cx: &Context<'_>, owner: &Cached) -> Option<String> {
-    pod_security::rejection(cx, owner.object.namespace(), Workload::of(&owner.object).spec().template())
+    pod_security::of_template(cx, owner.object.namespace(), Workload::of(&owner.object).spec().template())
 }
 
 /// Sets or clears the `ReplicaFailure` condition, and records an event when it changes.
@@ -94,7 +94,13 @@ pub fn set_replica_failure(
     failure: Option<&str>,
     step: &mut Step,
 ) {
-    let Some(message) = failure else { return conditions::remove(updated, REPLICA_FAILURE) };
+    let refusal = step.admission.refusal.clone();
+    let message = match failure.or(refusal.as_deref()) {
+        Some(message) => message,
+        // The condition stays until the webhook has answered.
+        None if step.admission.is_waiting => return,
+        None => return conditions::remove(updated, REPLICA_FAILURE),
+    };
     let (status, reason) = (True, "FailedCreate");
     let condition = Condition { name: REPLICA_FAILURE, status, reason, message };
     if conditions::set(updated, &condition, &cx.time()) {
@@ -171,10 +177,10 @@ fn create(cx: &Context<'_>, set: &Cached, missing: i64, step: &mut Step) -> i64 
     }
     let mut created = 0;
     for _ in 0..missing.min(unscheduled_allowance(cx, set.object.uid())) {
-        let pod = template::pod(cx, set);
-        if !step.has_capacity() {
+        if !step.has_capacity() || step.admission.is_stalled {
             break;
         }
+        let Some(pod) = admission::admit(cx, set, template::pod(cx, set), step) else { continue };
         step.record_pod((set.kind, &set.object), "SuccessfulCreate", "Created", &pod.object);
         step.put(pod.key, pod.kind, pod.object);
         created += 1;

@@ -23,7 +23,7 @@ use super::replica_set::{
 };
 use super::revisions::{self, History};
 use super::step::{Context, Step};
-use super::{garbage, nodes, pod_security, queue, removal, template};
+use super::{admission, garbage, nodes, pod_security, queue, removal, template};
 use order::{Action, Rules, Slot, State};
 
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -129,6 +129,7 @@ impl<'a> Reconciler<'a> {
                     None => self.remove(ordinal, step),
                     rejection => failure = rejection,
                 },
+                Action::Create(_) if step.admission.is_stalled => {}
                 Action::Create(_) if allowance == 0 => failure = Some(unscheduled_limit_message()),
                 Action::Create(ordinal) => match self.create(ordinal, step) {
                     Ok(()) => allowance -= 1,
@@ -241,7 +242,7 @@ impl<'a> Reconciler<'a> {
     fn rejected_replacement(&self, ordinal: i64) -> Option<String> {
         self.pods.get(&ordinal).filter(|pod| pod.2.is_active() && self.is_desired(ordinal))?;
         let template = self.pod_template(ordinal)?;
-        pod_security::rejection(self.cx, self.set.object.namespace(), PodTemplateSpec::new(&template))
+        pod_security::of_template(self.cx, self.set.object.namespace(), PodTemplateSpec::new(&template))
     }
 
     /// Creates a pod with its claims. The error is the reason why it cannot be created, or `None` if it only has to wait.
@@ -254,7 +255,8 @@ impl<'a> Reconciler<'a> {
             )));
         }
         let template = self.pod_template(ordinal).ok_or(None)?;
-        if let Some(rejection) = pod_security::rejection(self.cx, namespace, PodTemplateSpec::new(&template))
+        if let Some(rejection) =
+            pod_security::of_template(self.cx, namespace, PodTemplateSpec::new(&template))
         {
             return Err(Some(rejection));
         }
@@ -263,6 +265,7 @@ impl<'a> Reconciler<'a> {
         }
         let prefix = format!("{}-", self.set.object.name());
         let new = template::named_pod(self.cx, self.set, PodTemplateSpec::new(&template), &prefix, &name);
+        let new = admission::admit(self.cx, self.set, new, step).ok_or(None)?;
         self.record_event("SuccessfulCreate", "create", &name, step);
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);

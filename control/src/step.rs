@@ -10,6 +10,7 @@ use api::typed::Namespace;
 use jiff::Timestamp;
 use raft_store::{Value, Version, View};
 
+use super::admission::{Notes, Tickets};
 use super::cache::{Cache, Cached};
 use super::key::ObjectKey;
 use super::outages::Outages;
@@ -75,6 +76,10 @@ pub struct Context<'a> {
     /// The store, for keys that are not objects.
     pub view: &'a View,
     pub outages: &'a Outages,
+    /// What webhooks have decided for this work item.
+    pub tickets: &'a Tickets,
+    /// The cache holds a state that will never be stored.
+    pub is_simulation: bool,
 }
 
 impl<'a> Context<'a> {
@@ -151,6 +156,7 @@ pub struct Step {
     pub requeue: bool,
     /// The size of the writes.
     pub write_size: usize,
+    pub admission: Notes,
 }
 
 impl Step {

@@ -1,5 +1,6 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod admission;
 mod metrics;
 mod reviews;
 mod skein;
@@ -44,7 +45,7 @@ pub static OLDER: [Kind; 1] = [Kind {
 }];
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 41] = [
+pub static KINDS: [Kind; 44] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -223,29 +224,8 @@ pub static KINDS: [Kind; 41] = [
         validate: validate::endpoints::check,
         ..BASE
     },
-    Kind {
-        kind: "ResourceQuota",
-        plural: "resourcequotas",
-        singular: "resourcequota",
-        short_names: &["quota"],
-        subresources: &["status"],
-        type_name: "core.v1.ResourceQuota",
-        idle: true,
-        columns: tables::RESOURCE_QUOTA,
-        cells: tables::rest::resource_quota,
-        ..BASE
-    },
-    Kind {
-        kind: "LimitRange",
-        plural: "limitranges",
-        singular: "limitrange",
-        short_names: &["limits"],
-        type_name: "core.v1.LimitRange",
-        idle: true,
-        columns: tables::ROLE,
-        cells: tables::rest::role,
-        ..BASE
-    },
+    admission::RESOURCE_QUOTA,
+    admission::LIMIT_RANGE,
     Kind {
         group: "apps",
         kind: "Deployment",
@@ -536,6 +516,9 @@ pub static KINDS: [Kind; 41] = [
         cells: tables::rest::lease,
         ..BASE
     },
+    admission::MUTATING_WEBHOOKS,
+    admission::VALIDATING_WEBHOOKS,
+    admission::API_SERVICE,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,
     skein::IMAGE,

@@ -74,16 +74,6 @@ pub fn network_policy(object: &Object, now: Timestamp) -> Vec<Value> {
     vec![json!(object.name()), pods, created(object, now)]
 }
 
-pub fn resource_quota(object: &Object, now: Timestamp) -> Vec<Value> {
-    let hard = object.0["spec"]["hard"].as_object().into_iter().flatten();
-    let (limits, requests): (Vec<_>, Vec<_>) = hard.partition(|(name, _)| name.starts_with("limits."));
-    let shown = |amounts: Vec<(&String, &Value)>| {
-        let amounts = amounts.iter().map(|(name, most)| format!("{name}: 0/{}", most.as_str().unwrap_or("")));
-        json!(amounts.collect::<Vec<_>>().join(", "))
-    };
-    vec![json!(object.name()), shown(requests), shown(limits), created(object, now)]
-}
-
 pub fn ingress(object: &Object, now: Timestamp) -> Vec<Value> {
     let hosts = object.list("/spec/rules").iter().filter_map(|rule| rule["host"].as_str());
     let hosts = join(hosts.map(String::from));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::Object;
 use api::duration::rfc3339;
 use api::typed::ConditionStatus::True;
-use api::typed::{Pod, PodPhase};
+use api::typed::{Pod, PodPhase, ResourceQuota};
 use jiff::{SignedDuration, Timestamp};
 use raft_store::View;
 
@@ -47,7 +47,8 @@ struct Simulation<'a> {
     originals: BTreeMap<ObjectKey, Option<Cached>>,
     /// The pods that their nodes may have to start or stop.
     pods: BTreeSet<ObjectKey>,
-    /// By UID: when a pod was started, the last event about an object, and why a pod stayed on the dead node.
+    /// By UID: when a pod was started, the last event about an object, and why a pod stayed on the dead node or its
+    /// owner could not replace it.
     started: BTreeMap<String, u64>,
     events: BTreeMap<String, String>,
     waiting: BTreeMap<String, String>,
@@ -58,6 +59,7 @@ struct Simulation<'a> {
 pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating: &[ObjectKey]) -> Outcome {
     control.work_queue = Default::default();
     control.outages = Default::default();
+    control.admissions = Default::default();
     control.timers.clear();
     let mut simulation = Simulation {
         control,
@@ -108,7 +110,8 @@ impl Simulation<'_> {
                 tracing::error!(?work, "the controllers did not converge in a failover check");
                 return false;
             }
-            for step in self.control.reconcile(self.view, self.now, &work) {
+            for mut step in self.control.reconcile(self.view, self.now, &work) {
+                self.control.admissions.note(&work, &mut step.admission);
                 self.control.timers.extend(step.wake.map(|at| (monotonic(self.now, at), work.clone())));
                 self.control.work_queue.queue.extend(step.requeue.then(|| work.clone()));
                 self.apply(step);
@@ -119,13 +122,21 @@ impl Simulation<'_> {
 
     fn apply(&mut self, step: Step) {
         for event in step.events {
-            let messages = if event.reason == "NodeNotReady" { &mut self.waiting } else { &mut self.events };
+            let messages = if matches!(event.reason, "NodeNotReady" | "FailedCreate") {
+                &mut self.waiting
+            } else {
+                &mut self.events
+            };
             messages.insert(event.object.uid().into(), event.message);
         }
         for (key, write) in step.writes {
             self.originals.entry(key.clone()).or_insert_with(|| self.control.cache.get(&key).cloned());
             if write.object.as_ref().is_some_and(|(kind, _)| *kind == Pod::KIND) {
                 self.pods.insert(key.clone());
+            }
+            let namespace = api::keys::namespace_of(key.as_str()).unwrap_or_default();
+            if self.control.cache.in_namespace(ResourceQuota::KIND, namespace).next().is_some() {
+                self.control.work_queue.queue.insert(Work::Quota(namespace.into()));
             }
             self.control.write(key, write);
         }
@@ -213,7 +224,8 @@ impl Simulation<'_> {
             let Some(Cached { object: old, pod: Some(info), .. }) = original else { continue };
             if info.node == dead {
                 let prefix = format!("Node {dead} is unreachable. ");
-                let reason = self.waiting.get(old.uid()).map(|reason| reason.trim_start_matches(&prefix));
+                let reason = self.waiting.get(old.uid()).or_else(|| self.waiting.get(old.controller_uid()?));
+                let reason = reason.map(|reason| reason.trim_start_matches(&prefix));
                 outcome.waiting.extend(reason.map(|reason| (old.clone(), reason.into())));
             } else if info.is_active()
                 && !nodes::is_lost(cache, &info.node)

@@ -13,7 +13,7 @@ use crate::key::Uid;
 use crate::nodes::is_serving;
 use crate::pod::container_statuses;
 use crate::step::{Context, Step};
-use crate::{nodes, removal, template};
+use crate::{admission, nodes, removal, template};
 
 /// The annotation of a new pod that holds the UID of the pod that it replaces.
 const REPLACES: &str = "skein.dev/replaces";
@@ -57,7 +57,7 @@ impl Watched {
     }
 }
 
-/// Creates the new pod.
+/// Creates the new pod, unless admission holds it.
 pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
     let (set, (old_key, old, info)) = (choice.set, choice.pod);
     let mut new = template::pod(cx, set);
@@ -65,6 +65,9 @@ pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
     Pod::edit(&mut new.object).spec().node_name().set(&choice.target);
     let scheduled = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
     conditions::set(&mut new.object, &scheduled, &cx.time());
+    let Some(new) = admission::admit(cx, set, new, step) else {
+        return admission::report(eligibility::owner(cx, set).unwrap_or(set), "RebalanceFailed", step);
+    };
     let text = format!(
         "Starting {} on {} to replace {} on {}",
         new.object.name(),

@@ -5,6 +5,7 @@ use api::Object;
 use api::typed::{ClaimPhase, OwnerReference, PersistentVolumeClaim, PodSpec, RetentionPolicy, StatefulSet};
 use serde_json::{Value, json};
 
+use crate::admission;
 use crate::cache::Cached;
 use crate::garbage;
 use crate::key::ObjectKey;
@@ -28,7 +29,7 @@ pub fn volumes(set: &Cached, pod: &str, spec: PodSpec<'_>) -> Vec<Value> {
     claims.chain(spec.volumes().filter(|volume| !is_claim(volume.name())).map(Value::from)).collect()
 }
 
-/// Creates a pod's missing claims. Returns false if one of its claims is being deleted.
+/// Creates a pod's missing claims. Returns false if one of its claims is being deleted or is not admitted.
 pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> bool {
     let (kind, namespace) = (PersistentVolumeClaim::KIND, set.object.namespace());
     let mut missing = Vec::new();
@@ -43,6 +44,7 @@ pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> boo
     }
     for (template, name) in missing {
         let new = template::complete(cx, kind, namespace, claim(set, template, &name));
+        let Some(new) = admission::admit(cx, set, new, step) else { return false };
         let text = format!("create Claim {name} Pod {pod} in StatefulSet {} success", set.object.name());
         step.record_event((set.kind, &set.object), "SuccessfulCreate", text);
         step.put(new.key, kind, new.object);

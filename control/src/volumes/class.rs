@@ -102,7 +102,10 @@ pub fn name_of(object: &Object) -> Option<&str> {
 
 /// The default class. Of several, the newest applies, as in Kubernetes.
 pub fn default(cache: &Cache) -> Option<&str> {
-    let classes = cache.of_kind(StorageClass::KIND).map(|(_, cached)| &cached.object);
+    default_of(cache.of_kind(StorageClass::KIND).map(|(_, cached)| &cached.object))
+}
+
+pub fn default_of<'a>(classes: impl Iterator<Item = &'a Object>) -> Option<&'a str> {
     let defaults =
         classes.filter(|class| class.annotation(IS_DEFAULT) == Some("true") && !class.is_deleting());
     let newest = defaults.max_by_key(|class| (class.meta().creation_timestamp().as_str(), class.name()));

@@ -5,6 +5,7 @@
 use api::typed::{PersistentVolumeClaim, Pod};
 
 use super::directory::claim_name;
+use crate::admission;
 use crate::key::ObjectKey;
 use crate::step::{Context, Step};
 use crate::template::{self, controller_reference};
@@ -31,6 +32,10 @@ pub fn create(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut claim = template::instantiate(&name, template.metadata(), template.spec().json());
     claim.edit_meta().owner_references().push(controller_reference(pod));
     let new = template::complete(cx, PersistentVolumeClaim::KIND, pod.object.namespace(), claim);
+    let Some(new) = admission::admit(cx, pod, new, &mut step) else {
+        admission::report(pod, "FailedBinding", &mut step);
+        return step;
+    };
     step.read(pod_key.clone());
     step.read_namespace(pod.object.namespace());
     step.put(new.key, new.kind, new.object);

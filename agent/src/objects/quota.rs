@@ -1,0 +1,103 @@
+//! Charges a write to its namespace's ResourceQuotas, in the write's own transaction (see [`control::quota`]).
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::typed::{LimitRange, ResourceQuota};
+use api::{Object, keys};
+use control::quota::{self, Census, Transition};
+use raft_store::{Revision, View, version};
+use tokio::sync::Mutex;
+
+use super::{Freshness, Objects};
+use crate::clock;
+use crate::store::{TransactError, TransactionBuilder, decode_object};
+
+pub const KINDS: [&Kind; 2] = [ResourceQuota::KIND, LimitRange::KIND];
+/// Each node has one charge of a namespace in flight, so few writers compete.
+const MAX_CHARGES: u32 = 48;
+
+/// A quota's key, its revision, and its new content.
+type Charge = (String, u64, Object);
+
+/// Warns about a quota or LimitRange that older nodes would not enforce.
+pub fn warnings(object: &Object, _namespace: &str, view: &View) -> Vec<String> {
+    let why = "has no effect until all nodes are upgraded: see 'skein cluster status'";
+    Vec::from_iter((view.version() < version::EXTENSIONS).then(|| format!("{} {why}", object.kind())))
+}
+
+fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> {
+    let Some(new) = write.new.filter(|_| write.kind.namespaced && view.version() >= version::EXTENSIONS) else {
+        return Ok(Vec::new());
+    };
+    let prefix = keys::prefix(ResourceQuota::KIND, Some(new.namespace()));
+    let mut entries = view.prefix(prefix.as_bytes(), None).peekable();
+    if entries.peek().is_none() {
+        return Ok(Vec::new());
+    }
+    let meter = quota::meter(view, clock::wall());
+    let (mut census, mut charges) = (Census::new(view, &meter, new.namespace()), Vec::new());
+    for entry in entries {
+        let stored = decode_object(entry)?.without_resource_version();
+        // The status may still include objects that were just deleted.
+        let charged = quota::charge(&meter, &stored, &[write], |name, _| census.usage(&stored, name));
+        let denied = |why| ApiError::Denied { resource: write.kind.resource(), name: new.name().into(), why };
+        let key = String::from_utf8_lossy(entry.key()).into_owned();
+        charges.extend(charged.map_err(denied)?.map(|charged| (key, entry.mod_revision().0, charged)));
+    }
+    Ok(charges)
+}
+
+fn turn_of(namespace: &str) -> &'static Mutex<()> {
+    static TURNS: [Mutex<()>; 64] = [const { Mutex::const_new(()) }; 64];
+    let mut hasher = DefaultHasher::new();
+    namespace.hash(&mut hasher);
+    &TURNS[hasher.finish() as usize % TURNS.len()]
+}
+
+impl Objects {
+    /// For a dry run: fails if the write would exceed a quota.
+    pub(super) async fn check_quotas(&self, write: Transition<'_>) -> Result<(), ApiError> {
+        if charges(&self.store.view(), write).is_ok() {
+            return Ok(());
+        }
+        charges(&self.view(Freshness::Linearizable).await?, write).map(drop)
+    }
+
+    /// Proposes a transaction together with its charges. Conflicts over a quota are resolved here, so that they do
+    /// not repeat the rest of admission.
+    pub(crate) async fn transact_charged(
+        &self,
+        plan: TransactionBuilder,
+        write: Transition<'_>,
+    ) -> Result<Result<Revision, TransactError>, ApiError> {
+        if charges(&self.store.view(), write).is_ok_and(|charges| charges.is_empty()) {
+            return Ok(self.store.transact(plan.build(), None).await);
+        }
+        let turn = turn_of(write.new.map_or("", Object::namespace)).lock();
+        let Ok(_turn) = tokio::time::timeout(Duration::from_secs(10), turn).await else { return Err(contended()) };
+        for attempt in 0..MAX_CHARGES {
+            let view = if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
+            let charges = match charges(&view, write) {
+                Err(_) if attempt == 0 => continue,
+                charges => charges?,
+            };
+            let charged = charges.iter().fold(plan.clone(), |plan, (key, revision, quota)| {
+                plan.expect_revision(key, *revision).put(key, quota.to_vec())
+            });
+            match self.store.transact(charged.build(), None).await {
+                Err(TransactError::CompareFailed { key, .. })
+                    if charges.iter().any(|(own, ..)| own.as_bytes() == key.0.as_ref()) => {}
+                outcome => return Ok(outcome),
+            }
+            tokio::time::sleep(Duration::from_millis(clock::random_u64() % (2 << attempt.min(4)))).await;
+        }
+        Err(contended())
+    }
+}
+
+fn contended() -> ApiError {
+    ApiError::Unavailable("too many writes compete for the namespace's quota; try again".into())
+}

@@ -1,0 +1,321 @@
+//! Admission by webhooks and LimitRanges, for one request (docs/admission-webhooks.md).
+//!
+//! The agent's own writes have no user and are never sent to a webhook, so a dead one cannot stop a node.
+
+mod conditions;
+mod controllers;
+mod review;
+mod versions;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::typed::{LimitRange, MutatingWebhookConfiguration, Pod, Secret, ValidatingWebhookConfiguration};
+use api::webhooks::{self, Action, Operation, Webhook};
+use api::{Object, limit_range};
+use control::quota::Transition;
+use raft_store::{Revision, View, version};
+use serde_json::Value;
+
+use super::guards::{self, pod_security::warn};
+use super::model::Model;
+use super::{Freshness, Objects, Part, WriteOptions, pod, secret};
+use crate::access::User;
+use crate::clock;
+use crate::store::{TransactError, TransactionBuilder};
+pub(super) use conditions::check as check_conditions;
+use review::{Failure, Review};
+
+/// A store key that changes with every webhook configuration, quota and LimitRange. A write that was admitted by
+/// this node's possibly stale state compares it.
+const POLICY_KEY: &str = "admission/policy";
+
+/// What webhooks get as `object` and `oldObject`.
+#[derive(Clone, Copy, PartialEq)]
+enum Payload {
+    /// Objects of the request's kind.
+    Whole,
+    Scale,
+    /// The options of a subresource, which cannot be changed.
+    Options,
+}
+
+/// The admission of one request.
+pub(crate) struct Admission<'a> {
+    objects: &'a Objects,
+    model: &'a Model,
+    user: Option<&'a User>,
+    operation: Operation,
+    namespace: &'a str,
+    /// The version in the request's path, and the other versions of the kind.
+    requested: &'static Kind,
+    equivalents: Vec<&'static Kind>,
+    subresource: String,
+    payload: Payload,
+    dry_run: bool,
+}
+
+impl Objects {
+    pub(crate) fn admission<'a>(
+        &'a self,
+        model: &'a Model,
+        operation: Operation,
+        namespace: &'a str,
+        options: WriteOptions,
+    ) -> Admission<'a> {
+        let equivalents = self.versions_of(model.kind);
+        let route = self.caller.as_ref().and_then(|caller| caller.notes().resource.clone());
+        let (requested, subresource) =
+            route.filter(|(kind, _)| equivalents.contains(kind)).unwrap_or((model.kind, String::new()));
+        Admission {
+            objects: self,
+            model,
+            user: self.caller.as_ref().map(|caller| &caller.user),
+            operation,
+            namespace,
+            requested,
+            equivalents,
+            subresource,
+            payload: if options.part == Part::Scale { Payload::Scale } else { Payload::Whole },
+            dry_run: options.dry_run,
+        }
+    }
+}
+
+impl Admission<'_> {
+    fn action(&self) -> Action<'_> {
+        Action { operation: self.operation, kind: self.requested, subresource: &self.subresource, equivalents: &self.equivalents }
+    }
+
+    /// The configurations of one kind whose rules match, in the order of their names.
+    fn configurations(&self, view: &View, kind: &Kind) -> Vec<Arc<Object>> {
+        let mut all = if self.user.is_some() { guards::all(view, kind, None) } else { Vec::new() };
+        all.retain(|one| webhooks::of(one).any(|webhook| self.action().version_for(webhook).is_some()));
+        all
+    }
+
+    /// Whether the rules of any webhook match.
+    pub fn is_watched(&self, view: &View) -> bool {
+        webhooks::KINDS.iter().any(|kind| !self.configurations(view, kind).is_empty())
+    }
+
+    /// The number of a write's first attempt. Attempt 0 rests on this node's state and is repeated if it fails. It is
+    /// skipped if that would call a webhook twice.
+    pub async fn first_attempt(&self) -> Result<usize, ApiError> {
+        if !self.is_watched(&self.objects.store.view()) {
+            return Ok(0);
+        }
+        self.objects.view(Freshness::Linearizable).await.map(|_| 1)
+    }
+
+    /// Applies the defaults of LimitRanges and the mutating webhooks to an object that is not yet prepared.
+    pub async fn mutate(&self, view: &View, old: Option<&Object>, new: &mut Object) -> Result<(), ApiError> {
+        let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
+        if configurations.is_empty() {
+            self.set_limits(view, new);
+            return Ok(());
+        }
+        self.complete(view, new);
+        let name = old.unwrap_or(new).name().to_string();
+        if self.payload == Payload::Whole {
+            return self.run_mutating(view, &configurations, &name, old, Some(new)).await;
+        }
+        let (old, mut scale) = (old.map(|old| self.scale_of(old)), self.scale_of(new));
+        self.run_mutating(view, &configurations, &name, old.as_ref(), Some(&mut scale)).await?;
+        new.set(&self.model.replicas_path(), scale.int("/spec/replicas").into());
+        Ok(())
+    }
+
+    /// Checks a valid object against the LimitRanges and the validating webhooks.
+    pub async fn validate(&self, view: &View, old: Option<&Object>, new: &Object) -> Result<(), ApiError> {
+        let kind = self.model.kind;
+        if limit_range::applies(kind, old, new)
+            && let Some(why) = self.limit_ranges(view).iter().find_map(|range| limit_range::violation(range, kind, new))
+        {
+            return Err(ApiError::Denied { resource: kind.resource(), name: new.name().into(), why });
+        }
+        if self.payload == Payload::Whole {
+            return self.run_validating(view, new.name(), old, Some(new)).await;
+        }
+        let old = old.map(|old| self.scale_of(old));
+        self.run_validating(view, new.name(), old.as_ref(), Some(&self.scale_of(new))).await
+    }
+
+    /// Asks both kinds of webhooks whether an object may be deleted.
+    pub async fn check_deletion(&self, view: &View, old: &Object) -> Result<(), ApiError> {
+        let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
+        self.run_mutating(view, &configurations, old.name(), Some(old), None).await?;
+        self.run_validating(view, old.name(), Some(old), None).await
+    }
+
+    /// Asks both kinds of webhooks about a request to a subresource that stores nothing, such as `exec`.
+    pub async fn check_options(mut self, view: &View, name: &str, options: Value) -> Result<(), ApiError> {
+        self.payload = Payload::Options;
+        let (configurations, mut options) = (self.configurations(view, MutatingWebhookConfiguration::KIND), Object(options));
+        self.run_mutating(view, &configurations, name, None, Some(&mut options)).await?;
+        self.run_validating(view, name, None, Some(&options)).await
+    }
+
+    /// Charges a write to its quotas and proposes it. `view` is the one that admitted it.
+    pub async fn commit(
+        &self,
+        (view, attempt): (&View, usize),
+        mut plan: TransactionBuilder,
+        write: Transition<'_>,
+    ) -> Result<Result<Revision, TransactError>, ApiError> {
+        if view.version() >= version::EXTENSIONS {
+            // Later attempts have read the newest state since the request began.
+            if attempt == 0 {
+                plan = plan.expect_unchanged(POLICY_KEY, view.get(POLICY_KEY.as_bytes()));
+            }
+            if webhooks::KINDS.contains(&write.kind) || super::quota::KINDS.contains(&write.kind) {
+                plan = plan.put(POLICY_KEY, clock::uuid());
+            }
+        }
+        self.objects.transact_charged(plan, write).await
+    }
+
+    fn scale_of(&self, object: &Object) -> Object {
+        Object(self.model.scale_of(object))
+    }
+
+    fn limit_ranges(&self, view: &View) -> Vec<Arc<Object>> {
+        if view.version() < version::EXTENSIONS {
+            return Vec::new();
+        }
+        guards::all(view, LimitRange::KIND, Some(self.namespace))
+    }
+
+    fn creates_pod(&self) -> bool {
+        (self.operation, self.model.kind) == (Operation::Create, Pod::KIND) && self.payload == Payload::Whole
+    }
+
+    fn set_limits(&self, view: &View, new: &mut Object) {
+        for range in if self.creates_pod() { self.limit_ranges(view) } else { Vec::new() } {
+            // A request defaults to the container's own limit first.
+            self.model.default(new);
+            limit_range::set_defaults(&range, new);
+        }
+    }
+
+    /// Adds what webhooks expect to find in an object, and what the containers that they add need.
+    fn complete(&self, view: &View, new: &mut Object) {
+        if self.payload != Payload::Whole {
+            return;
+        }
+        new.edit_meta().namespace().set_if_present(self.model.kind.namespaced.then_some(self.namespace));
+        self.model.default(new);
+        if self.model.kind == Secret::KIND {
+            secret::merge_string_data(new);
+        }
+        if self.creates_pod() {
+            self.set_limits(view, new);
+            drop(pod::admit_account(TransactionBuilder::new(), new, view, clock::random_u64()));
+        }
+    }
+
+    /// Calls the webhooks one after the other, and then once more those that ask for it and missed a change.
+    async fn run_mutating(
+        &self,
+        view: &View,
+        configurations: &[Arc<Object>],
+        name: &str,
+        old: Option<&Object>,
+        mut new: Option<&mut Object>,
+    ) -> Result<(), ApiError> {
+        let mut pending: Vec<(Webhook<'_>, Option<Object>)> = all_of(configurations).into_iter().map(|webhook| (webhook, None)).collect();
+        for is_last in [false, true] {
+            for (webhook, seen) in std::mem::take(&mut pending) {
+                if is_last && seen.as_ref() == new.as_deref() {
+                    continue;
+                }
+                let Some((version, review)) = self.ask(view, webhook, name, old, new.as_deref()).await? else { continue };
+                match (review.patched(webhook)?, new.as_deref_mut()) {
+                    (None, _) => {}
+                    (Some(patched), Some(new)) if self.payload != Payload::Options => {
+                        *new = self.accept(version, patched, new).await.map_err(|error| {
+                            review::internal(webhook, &format!("its patch leads to an invalid object: {error}"))
+                        })?;
+                    }
+                    (Some(_), _) => return Err(review::internal(webhook, "this request has no object to change")),
+                }
+                if webhook.reinvocation_policy() == Some("IfNeeded") {
+                    pending.push((webhook, new.as_deref().cloned()));
+                }
+            }
+            new.as_deref_mut().into_iter().for_each(|new| self.complete(view, new));
+        }
+        Ok(())
+    }
+
+    /// Calls the webhooks at the same time. The first in the order of names decides among several denials.
+    async fn run_validating(
+        &self,
+        view: &View,
+        name: &str,
+        old: Option<&Object>,
+        new: Option<&Object>,
+    ) -> Result<(), ApiError> {
+        let configurations = self.configurations(view, ValidatingWebhookConfiguration::KIND);
+        let mut calls = Vec::new();
+        for webhook in all_of(&configurations) {
+            calls.push(self.ask(view, webhook, name, old, new));
+        }
+        futures_util::future::join_all(calls).await.into_iter().try_for_each(|answer| answer.map(drop))
+    }
+
+    /// The consent of one webhook, and the version that it was sent. `None` if the webhook does not match, or has
+    /// failed and may be ignored.
+    async fn ask(
+        &self,
+        view: &View,
+        webhook: Webhook<'_>,
+        name: &str,
+        old: Option<&Object>,
+        new: Option<&Object>,
+    ) -> Result<Option<(&'static Kind, Review)>, ApiError> {
+        let kind = self.model.kind;
+        let namespace = kind.namespaced.then(|| guards::namespace_in(view, self.namespace)).flatten();
+        let version = self.action().version_for(webhook);
+        let Some(version) = version.filter(|_| webhooks::selects(webhook, kind, namespace.as_deref(), [new, old])) else {
+            return Ok(None);
+        };
+        let objects = [self.in_version(version, new).await?, self.in_version(version, old).await?];
+        let mut review = Review::new(self, webhook, version, name, objects);
+        let answered = async {
+            if !conditions::hold(webhook, review.request()).await.map_err(Failure::Condition)? {
+                return Ok(false);
+            }
+            let timeout = Duration::from_secs(webhook.timeout_seconds().unwrap_or(10).unsigned_abs());
+            let config = webhook.client_config().json();
+            let response = crate::webhooks::call(&self.objects.store, config, review.body(), timeout).await;
+            response.and_then(|response| review.set_response(response)).map(|()| true).map_err(Failure::Call)
+        };
+        match answered.await {
+            Ok(true) => {}
+            Ok(false) => return Ok(None),
+            Err(failure) if webhook.failure_policy() == Some("Ignore") => {
+                let error = failure.error(webhook, kind, name).to_string();
+                tracing::debug!(error, "ignoring a failed admission webhook");
+                self.annotate(format!("failed-open.webhook.skein.dev/{}", webhook.name()), error);
+                return Ok(None);
+            }
+            Err(failure) => return Err(failure.error(webhook, kind, name)),
+        }
+        self.objects.caller.iter().for_each(|caller| warn(caller, review.warnings()));
+        review.annotations().for_each(|(key, value)| self.annotate(format!("{}/{key}", webhook.name()), value));
+        review.verdict(webhook).map(|()| Some((version, review)))
+    }
+
+    fn annotate(&self, key: String, value: String) {
+        if let Some(caller) = &self.objects.caller {
+            caller.notes().annotations.insert(key, value);
+        }
+    }
+}
+
+fn all_of(configurations: &[Arc<Object>]) -> Vec<Webhook<'_>> {
+    configurations.iter().flat_map(|configuration| webhooks::of(configuration)).collect()
+}

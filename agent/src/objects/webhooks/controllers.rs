@@ -1,0 +1,69 @@
+//! Sends the objects that controllers create to the webhooks. `control` checks the result against Pod Security,
+//! LimitRanges and quotas in the step that stores it.
+
+use api::errors::ApiError;
+use api::typed::Pod;
+use api::webhooks::Operation;
+use api::Object;
+use control::admission::Request;
+use raft_store::View;
+
+use super::Admission;
+use crate::access::{AUTHENTICATED, User};
+use crate::objects::model::Model;
+use crate::objects::{Objects, Part, WriteOptions, priority};
+
+impl Objects {
+    /// The object as the webhooks admit it, or the message for its owner's `FailedCreate` event.
+    pub async fn admit_for_controller(&self, request: Request) -> Result<Object, String> {
+        let Request { owner, kind, object: original, .. } = request;
+        let (model, view, user) = (Model::builtin(kind), self.store.view(), user_of(owner.kind));
+        let admission = self.admission(&model, Operation::Create, original.namespace(), WriteOptions::default());
+        let (admission, mut new) = (Admission { user: Some(&user), ..admission }, original.clone());
+        let admitted = async {
+            admission.mutate(&view, None, &mut new).await?;
+            if new != original {
+                restore(&view, &original, &mut new)?;
+                // A template that an earlier release accepted keeps its pods.
+                if model.validate(None, &original, Part::Main).await.is_ok() {
+                    model.validate(None, &new, Part::Main).await?;
+                }
+            }
+            admission.run_validating(&view, new.name(), None, Some(&new)).await
+        };
+        admitted.await.map_err(|error| error.to_string())?;
+        Ok(new)
+    }
+}
+
+/// The service account that Kubernetes' controller of this kind has. Policies name these.
+fn user_of(owner: &str) -> User {
+    let name = match owner {
+        "DaemonSet" => "daemon-set".into(),
+        "ReplicationController" => "replication".into(),
+        "Pod" => "ephemeral-volume".into(),
+        other => other.to_lowercase(),
+    };
+    User::service_account("kube-system", &format!("{name}-controller")).with_group(AUTHENTICATED)
+}
+
+/// Undoes changes to the fields that only the server sets, and fails if the controller would not recognize the object.
+fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiError> {
+    if (new.name(), new.controller_uid()) != (original.name(), original.controller_uid()) {
+        let why = "a mutating webhook changed the name or the controller of the object: exclude these fields from its patch";
+        return Err(ApiError::Forbidden(why.into()));
+    }
+    let metadata = new.metadata_mut();
+    for field in ["uid", "creationTimestamp", "generation", "resourceVersion", "deletionTimestamp", "deletionGracePeriodSeconds", "managedFields"] {
+        metadata.remove(field);
+        metadata.extend(original.0["metadata"].get(field).map(|value| (field.into(), value.clone())));
+    }
+    Pod::edit(new).status().remove();
+    Pod::edit(new).status().set_if_present(Pod::of(original).status());
+    let [before, after] = [original, new].map(|pod| Pod::of(pod).spec().priority_class_name().to_string());
+    if before != after {
+        let class = priority::class(view, &after);
+        api::priority::resolve(new, class.as_deref());
+    }
+    Ok(())
+}

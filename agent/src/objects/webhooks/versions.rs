@@ -1,0 +1,46 @@
+//! Converts objects to the API version that a webhook's rules name, and its patched objects back.
+
+use api::document::Document;
+use api::errors::ApiError;
+use api::kinds::{Kind, OLDER};
+use api::{Object, older};
+use serde_json::Value;
+
+use super::{Admission, Payload};
+use crate::objects::{FieldValidation, Objects};
+
+impl Objects {
+    /// All served versions of a kind.
+    pub(super) fn versions_of(&self, kind: &'static Kind) -> Vec<&'static Kind> {
+        if kind.is_custom() {
+            let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
+            return definition.map(|definition| definition.kinds.clone()).unwrap_or_default();
+        }
+        let older = OLDER.iter().filter(|older| older.plural == kind.plural && older.newer() == Some(kind));
+        [kind].into_iter().chain(older).collect()
+    }
+}
+
+impl Admission<'_> {
+    pub(super) async fn in_version(&self, version: &'static Kind, object: Option<&Object>) -> Result<Value, ApiError> {
+        let Some(object) = object.cloned() else { return Ok(Value::Null) };
+        Ok(match () {
+            () if self.payload != Payload::Whole || version == self.model.kind => object.0,
+            () if version.is_custom() => self.objects.model(version).await?.present(object).await?.0,
+            () => older::in_version_of(version, object).0,
+        })
+    }
+
+    /// Decodes what a webhook made of `current`.
+    pub(super) async fn accept(&self, version: &'static Kind, patched: Object, current: &Object) -> Result<Object, ApiError> {
+        let value = match () {
+            () if self.payload != Payload::Whole => return Ok(patched),
+            () if version == self.model.kind => patched.0,
+            () if version.is_custom() => self.model.present(patched).await?.0,
+            () => older::renewed(version, patched.0, Some(&current.0))?,
+        };
+        let (mut object, _) = self.model.decode(Document { value, repeated: Vec::new() }, FieldValidation::Ignore)?;
+        self.model.default(&mut object);
+        Ok(object)
+    }
+}

@@ -1,0 +1,132 @@
+//! Adds the groups of APIServices to the discovery documents.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use api::typed::APIService;
+use api::{Object, keys};
+use bytes::Bytes;
+use hyper::Request;
+use raft_store::View;
+use serde_json::{Value, json};
+
+use super::{is_forwarded, peer, set_user};
+use crate::access::User;
+use crate::clock;
+use crate::identity::credential::Credential;
+use crate::objects::Objects;
+use crate::store::{Store, shared_object};
+
+/// Every client starts with discovery, so a slow server must not hold it up for long.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const CACHED_MS: u64 = 10_000;
+
+/// The APIServices that are forwarded, the most preferred first.
+fn forwarded(objects: &Objects, view: &View) -> Vec<Arc<Object>> {
+    let prefix = keys::prefix(APIService::KIND, None);
+    let all = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
+    let mut all: Vec<_> = all.filter(|service| is_forwarded(objects, view, service)).collect();
+    all.sort_by_key(|service| {
+        let spec = APIService::of(service).spec();
+        Reverse((spec.group_priority_minimum(), spec.version_priority()))
+    });
+    all
+}
+
+/// The server's `APIResourceList`.
+pub(super) async fn fetch(store: &Store, credential: &Credential, service: &Object, timeout: Duration) -> Result<Value, String> {
+    let spec = APIService::of(service).spec();
+    let request = Request::get(format!("/apis/{}/{}", spec.group(), spec.version())).body(Bytes::new());
+    let mut request = request.map_err(|error| error.to_string())?;
+    set_user(request.headers_mut(), &User::remote("system:kube-aggregator", true)).map_err(|error| error.to_string())?;
+    peer(service, credential).fetch(store, request, timeout).await
+}
+
+/// The item of a list that has this name, appended if there is none.
+fn group_in<'a>(groups: &'a mut Vec<Value>, pointer: &str, new: Value) -> &'a mut Value {
+    let index = groups.iter().position(|group| group.pointer(pointer) == new.pointer(pointer));
+    let index = index.unwrap_or_else(|| {
+        groups.push(new);
+        groups.len() - 1
+    });
+    &mut groups[index]
+}
+
+/// Completes an `APIGroupList`.
+pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
+    let Some(groups) = list["groups"].as_array_mut() else { return list };
+    for service in forwarded(objects, &objects.store.view()) {
+        let spec = APIService::of(&service).spec();
+        let version = json!({"groupVersion": format!("{}/{}", spec.group(), spec.version()), "version": spec.version()});
+        let group = group_in(groups, "/name", json!({"name": spec.group(), "versions": [], "preferredVersion": version}));
+        group["versions"].as_array_mut().into_iter().for_each(|versions| versions.push(version.clone()));
+    }
+    list
+}
+
+/// One `APIGroup` of a list.
+pub fn group(list: &Value, name: &str) -> Option<Value> {
+    let mut group = list["groups"].as_array()?.iter().find(|group| group["name"] == name)?.clone();
+    (group["kind"], group["apiVersion"]) = ("APIGroup".into(), "v1".into());
+    Some(group)
+}
+
+/// Completes an `APIGroupDiscoveryList`. The version of an unavailable server is marked as stale.
+pub async fn add_resources(objects: &Objects, credential: &Credential, mut list: Value) -> Value {
+    let (services, mut calls) = (forwarded(objects, &objects.store.view()), Vec::new());
+    for service in &services {
+        calls.push(resources(&objects.store, credential, service));
+    }
+    let found = futures_util::future::join_all(calls).await;
+    let Some(groups) = list["items"].as_array_mut() else { return list };
+    for (service, resources) in services.iter().zip(found) {
+        let spec = APIService::of(service).spec();
+        let version = match resources {
+            Some(resources) => json!({"version": spec.version(), "freshness": "Current", "resources": resources}),
+            None => json!({"version": spec.version(), "freshness": "Stale"}),
+        };
+        let group = group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
+        group["versions"].as_array_mut().into_iter().for_each(|versions| versions.push(version.clone()));
+    }
+    list
+}
+
+async fn resources(store: &Store, credential: &Credential, service: &Object) -> Option<Vec<Value>> {
+    /// By the revision of the APIService, with the time of the request.
+    type Cache = BTreeMap<String, (u64, Option<Vec<Value>>)>;
+    static CACHE: Mutex<Cache> = Mutex::new(BTreeMap::new());
+    let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let (key, now) = (format!("{}/{}", service.name(), service.resource_version()?), clock::millis());
+    APIService::of(service).status().conditions().find(|one| one.type_() == "Available" && one.status() == "True")?;
+    cache().retain(|_, (since, _)| *since + CACHED_MS > now);
+    if let Some((_, known)) = cache().get(&key) {
+        return known.clone();
+    }
+    let found = fetch(store, credential, service, TIMEOUT).await.ok().map(|list| aggregated(service, &list));
+    cache().insert(key, (now, found.clone()));
+    found
+}
+
+/// Converts an `APIResourceList` to the aggregated form.
+fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
+    let (spec, mut resources) = (APIService::of(service).spec(), Vec::new());
+    for entry in list["resources"].as_array().into_iter().flatten() {
+        let text = |field: &str, default: &str| entry[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default).to_string();
+        let strings = |field: &str| -> Vec<&str> { entry[field].as_array().into_iter().flatten().filter_map(Value::as_str).collect() };
+        let kind = json!({"group": text("group", spec.group()), "version": text("version", spec.version()), "kind": text("kind", "")});
+        let name = text("name", "");
+        let (plural, subresource) = name.split_once('/').unwrap_or((&name, ""));
+        let scope = if entry["namespaced"] == true { "Namespaced" } else { "Cluster" };
+        let empty = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
+        let resource = group_in(&mut resources, "/resource", empty);
+        if subresource.is_empty() {
+            (resource["responseKind"], resource["singularResource"]) = (kind, text("singularName", "").into());
+            ["verbs", "shortNames", "categories"].into_iter().for_each(|field| resource[field] = strings(field).into());
+        } else if let Some(all) = resource["subresources"].as_array_mut() {
+            all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": strings("verbs")}));
+        }
+    }
+    resources
+}

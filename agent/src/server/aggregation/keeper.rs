@@ -1,0 +1,111 @@
+//! On the leader: keeps each APIService's `Available` condition, and the ConfigMap from which extension servers
+//! learn whose headers to trust.
+
+use std::time::Duration;
+
+use api::typed::{APIService, ConfigMap, Namespace};
+use api::{Object, duration, keys};
+use raft_store::{View, version};
+use serde_json::json;
+
+use super::{discovery, is_forwarded, peer};
+use crate::clock;
+use crate::identity::credential::Credential;
+use crate::objects::Objects;
+use crate::store::{TransactionBuilder, decode_object};
+use crate::webhooks::Unreachable;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "extension-apiserver-authentication";
+const MEMBERS: &str = "m/";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time until the next check, while all servers are available and while one is not.
+const INTERVAL: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Runs until the store stops.
+pub async fn run(objects: &Objects, credential: &Credential) {
+    let key = keys::object(ConfigMap::KIND, NAMESPACE, NAME);
+    let namespace = keys::object(Namespace::KIND, "", NAMESPACE);
+    let subscription = objects.store.subscribe().kinds(&[APIService::KIND]).prefix(MEMBERS).membership();
+    let mut changes = subscription.key(&key).key(&namespace);
+    loop {
+        let (view, mut waits) = (changes.view(), Vec::new());
+        if view.version() >= version::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
+            waits.push(publish(objects, &view, &key).await);
+            let prefix = keys::prefix(APIService::KIND, None);
+            let services: Vec<Object> = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect();
+            let mut checks = Vec::new();
+            for service in services {
+                checks.push(check(objects, credential, &view, service));
+            }
+            waits.extend(futures_util::future::join_all(checks).await);
+        }
+        let wait = waits.into_iter().flatten().min().unwrap_or(Duration::MAX);
+        if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Writes an object unless it is stored already. Returns when to try again.
+async fn write(objects: &Objects, view: &View, key: &str, object: Object) -> Option<Duration> {
+    let (entry, value) = (view.get(key.as_bytes()), object.without_resource_version().to_vec());
+    if entry.is_some_and(|entry| entry.value() == value) {
+        return None;
+    }
+    let plan = TransactionBuilder::new().expect_unchanged(key, entry).put(key, value);
+    objects.store.transact(plan.build(), None).await.err().map(|_| RETRY)
+}
+
+/// There is no `client-ca-file`: an extension server would accept revoked credentials.
+async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> {
+    let name = |key: &[u8]| format!("system:node:{}", String::from_utf8_lossy(&key[MEMBERS.len()..]));
+    let nodes: Vec<String> = view.prefix(MEMBERS.as_bytes(), None).map(|entry| name(entry.key())).collect();
+    // An empty list would admit every certificate of the CA.
+    nodes.first()?;
+    let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+    let mut object = stored.unwrap_or_else(|| {
+        let metadata = json!({"namespace": NAMESPACE, "name": NAME, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall())});
+        Object(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}))
+    });
+    let mut edit = ConfigMap::edit(&mut object);
+    edit.data().key("requestheader-client-ca-file").set(&objects.keys.cluster.identity.ca_certificate);
+    for (field, values) in [
+        ("allowed-names", json!(nodes)),
+        ("username-headers", json!(["X-Remote-User"])),
+        ("uid-headers", json!(["X-Remote-Uid"])),
+        ("group-headers", json!(["X-Remote-Group"])),
+        ("extra-headers-prefix", json!(["X-Remote-Extra-"])),
+    ] {
+        edit.data().key(&format!("requestheader-{field}")).set(&values.to_string());
+    }
+    write(objects, view, key, object).await
+}
+
+/// Returns when to check again.
+async fn check(objects: &Objects, credential: &Credential, view: &View, mut service: Object) -> Option<Duration> {
+    let (reason, message) = match peer(&service, credential).place.addresses(view) {
+        _ if !is_forwarded(objects, view, &service) => ("Local", "skein serves this API itself".into()),
+        Err(why @ Unreachable::NoService(_)) => ("ServiceNotFound", why.to_string()),
+        Err(why @ Unreachable::NoPort(..)) => ("ServicePortError", why.to_string()),
+        Err(why @ Unreachable::NoEndpoints(_)) => ("MissingEndpoints", why.to_string()),
+        Ok(_) => match discovery::fetch(&objects.store, credential, &service, PROBE_TIMEOUT).await {
+            Ok(_) => ("Passed", "all checks passed".into()),
+            Err(why) => ("FailedDiscoveryCheck", why),
+        },
+    };
+    let is_available = matches!(reason, "Local" | "Passed");
+    let wait = APIService::of(&service).spec().service().exists().then_some(if is_available { INTERVAL } else { RETRY });
+    let status = if is_available { "True" } else { "False" };
+    let old = APIService::of(&service).status().conditions().find(|one| one.type_() == "Available" && one.status() == status);
+    // A failing server's message may differ each time.
+    if old.is_some_and(|old| old.reason() == reason) {
+        return wait;
+    }
+    let since = old.map_or_else(|| duration::rfc3339(clock::wall()), |old| old.last_transition_time().as_str().into());
+    let condition = json!({"type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message});
+    APIService::edit(&mut service).status().conditions().retain(|one| one.type_() != "Available").push(condition);
+    let key = keys::object(APIService::KIND, "", service.name());
+    write(objects, view, &key, service).await.or(wait)
+}

@@ -1,0 +1,55 @@
+//! Asks the admission webhooks about `exec`, `attach`, `portforward`, `proxy` and `token`, which store nothing.
+
+use api::errors::ApiError;
+use api::webhooks::Operation;
+use hyper::Uri;
+use serde_json::{Value, json};
+
+use super::path::{Query, Resource};
+use crate::objects::{Objects, WriteOptions};
+
+/// Does nothing for other subresources.
+pub async fn admit(objects: &Objects, resource: &Resource, uri: &Uri) -> Result<(), ApiError> {
+    match options(resource, uri) {
+        Some(options) => check(objects, resource, Operation::Connect, options, WriteOptions::default()).await,
+        None => Ok(()),
+    }
+}
+
+pub async fn check(
+    objects: &Objects,
+    resource: &Resource,
+    operation: Operation,
+    body: Value,
+    options: WriteOptions,
+) -> Result<(), ApiError> {
+    // No transaction would notice a configuration that has not reached this node.
+    if let Some(caller) = objects.caller.as_ref().filter(|_| objects.store.leader().is_some()) {
+        caller.authorizer.catch_up().await;
+    }
+    let (model, namespace) = (objects.model(resource.kind).await?, resource.namespace.as_deref().unwrap_or(""));
+    let (view, name) = (objects.store.view(), resource.name.as_deref().unwrap_or(""));
+    objects.admission(&model, operation, namespace, options).check_options(&view, name, body).await
+}
+
+fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
+    let (subresource, query) = (resource.subresource.as_deref()?, Query::parse(uri.query()));
+    let (name, mut options) = match subresource {
+        "exec" => ("Exec", json!({"command": query.all("command").collect::<Vec<_>>()})),
+        "attach" => ("Attach", json!({})),
+        "portforward" => {
+            let ports = query.all("ports").flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok());
+            ("PortForward", json!({"ports": ports.collect::<Vec<u16>>()}))
+        }
+        "proxy" => ("Proxy", json!({"path": uri.path().split_once("/proxy/").map_or(String::new(), |(_, rest)| format!("/{rest}"))})),
+        _ => return None,
+    };
+    if matches!(subresource, "exec" | "attach") {
+        for stream in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|stream| query.is_true(stream)) {
+            options[stream] = true.into();
+        }
+        query.get("container").into_iter().for_each(|container| options["container"] = container.into());
+    }
+    (options["apiVersion"], options["kind"]) = ("v1".into(), format!("{}{name}Options", resource.kind.kind).into());
+    Some(options)
+}

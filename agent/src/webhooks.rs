@@ -1,0 +1,135 @@
+//! The HTTPS client for the cluster's extensions: admission webhooks, conversion webhooks and aggregated APIs.
+//!
+//! A Service is reached at one of its ready endpoints, and must prove the name `NAME.NAMESPACE.svc`. Redirects are
+//! not followed.
+
+mod endpoints;
+mod pool;
+mod tls;
+
+use std::time::Duration;
+
+use api::typed::WebhookClientConfig;
+use api::webhooks::Url;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use raft_store::View;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use crate::clock::spawn;
+use crate::identity::credential::Credential;
+use crate::store::Store;
+use endpoints::Address;
+pub use endpoints::{Place, Unreachable};
+pub use tls::Trust;
+
+/// The limit of a response, in addition to twice the size of its request.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// How long one endpoint may take to accept a connection while there are others to try.
+const NEXT_ENDPOINT_AFTER: Duration = Duration::from_secs(1);
+
+/// A server, and how both sides authenticate.
+#[derive(Clone)]
+pub struct Peer {
+    pub place: Place,
+    pub trust: Trust,
+    /// The client certificate. Webhooks get none.
+    pub credential: Option<Credential>,
+}
+
+/// Posts JSON to the webhook of a `clientConfig`, and returns its JSON response.
+pub async fn call(store: &Store, client_config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
+    let config = WebhookClientConfig::new(client_config);
+    let (place, path) = match (config.url(), config.service()) {
+        (Some(url), _) => {
+            let Url { host, port, path } = Url::parse(url).map_err(|why| format!("the URL {why}"))?;
+            (Place::Host { name: host.into(), port }, path)
+        }
+        (None, service) => (Place::service(service.namespace(), service.name(), service.port()), service.path().unwrap_or("")),
+    };
+    let peer = Peer { place, trust: Trust::of(config.ca_bundle()), credential: None };
+    let path = format!("{}?timeout={}s", if path.is_empty() { "/" } else { path }, timeout.as_secs());
+    let request = Request::builder().method(Method::POST).uri(path).header(CONTENT_TYPE, "application/json");
+    let request = request.body(Bytes::from(body.to_string())).map_err(|error| error.to_string())?;
+    peer.fetch(store, request, timeout).await
+}
+
+impl Peer {
+    /// Sends a request that is safe to repeat, and returns its JSON response.
+    pub async fn fetch(&self, store: &Store, request: Request<Bytes>, timeout: Duration) -> Result<Value, String> {
+        let exchange = async {
+            let _turn = pool::turn(format!("{}{}", self.place.authority(), request.uri().path())).await;
+            self.exchange(&store.view(), &request).await
+        };
+        let late = |_| format!("no response from {} within {} s", self.place.authority(), timeout.as_secs());
+        match tokio::time::timeout(timeout, exchange).await.map_err(late)?? {
+            (status, body) if status.is_success() => {
+                serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))
+            }
+            (status, body) => {
+                let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
+                Err(format!("{} responded with {status}: {:?}", self.place.authority(), text.trim()))
+            }
+        }
+    }
+
+    async fn exchange(&self, view: &View, request: &Request<Bytes>) -> Result<(StatusCode, Bytes), String> {
+        let addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
+        // The server may have closed an idle connection just now.
+        if let Some(mut idle) = addresses.first().and_then(|address| pool::take(&self.key(address)))
+            && let Ok(response) = self.send(&mut idle, request).await
+        {
+            pool::put(self.key(&addresses[0]), idle);
+            return Ok(response);
+        }
+        let (address, stream) = self.connect_to(addresses).await?;
+        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
+        // Ends when the sender is dropped, or the server closes the connection.
+        spawn(connection);
+        let response = self.send(&mut sender, request).await?;
+        pool::put(self.key(&address), sender);
+        Ok(response)
+    }
+
+    fn key(&self, address: &Address) -> pool::Key {
+        (address.clone(), self.place.server_name(), self.trust.clone(), self.credential.is_some())
+    }
+
+    async fn send(&self, sender: &mut pool::Sender, request: &Request<Bytes>) -> Result<(StatusCode, Bytes), String> {
+        let failed = |error: &dyn std::fmt::Display| format!("request to {} failed: {error}", self.place.authority());
+        let limit = MAX_RESPONSE_BYTES + 2 * request.body().len();
+        let mut request = request.clone().map(Full::new);
+        request.headers_mut().insert(HOST, self.place.authority().parse().map_err(|error| failed(&error))?);
+        request.headers_mut().insert(ACCEPT, hyper::header::HeaderValue::from_static("application/json"));
+        sender.ready().await.map_err(|error| failed(&error))?;
+        let (head, body) = sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
+        let body = Limited::new(body, limit).collect().await.map_err(|error| failed(&error))?;
+        Ok((head.status, body.to_bytes()))
+    }
+
+    /// A new connection. The caller limits the time.
+    pub async fn connect(&self, view: &View) -> Result<TlsStream<TcpStream>, String> {
+        let addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
+        Ok(self.connect_to(addresses).await?.1)
+    }
+
+    async fn connect_to(&self, mut addresses: Vec<Address>) -> Result<(Address, TlsStream<TcpStream>), String> {
+        addresses.reverse();
+        let mut failure = String::new();
+        while let Some(address) = addresses.pop() {
+            let limit = if addresses.is_empty() { Duration::MAX } else { NEXT_ENDPOINT_AFTER };
+            match tokio::time::timeout(limit, TcpStream::connect((address.0.as_str(), address.1))).await {
+                Ok(Ok(stream)) => return Ok((address, tls::handshake(self, stream).await?)),
+                Ok(Err(error)) => failure = error.to_string(),
+                Err(late) => failure = late.to_string(),
+            }
+        }
+        Err(format!("cannot connect to {}: {failure}", self.place.authority()))
+    }
+}

@@ -1,0 +1,190 @@
+//! Applies LimitRanges: default requests and limits for containers, and bounds for containers, pods and claims.
+
+use serde_json::{Map, Value, json};
+
+use crate::kinds::Kind;
+use crate::object::Object;
+use crate::quantity::Quantity;
+use crate::quota::format;
+use crate::resources;
+use crate::typed::{Container, Edit, LimitRange, LimitRangeItem, PersistentVolumeClaim, Pod};
+
+/// Lists the defaults that a pod was given.
+const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+
+/// Derives an item's missing defaults from its bounds.
+pub(crate) fn complete(item: &mut Map<String, Value>) {
+    if item.get("type").is_none_or(|type_| type_ != "Container") {
+        return;
+    }
+    for (to, from) in [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")] {
+        for (name, amount) in item.get(from).and_then(Value::as_object).cloned().unwrap_or_default() {
+            if let Value::Object(amounts) = item.entry(to).or_insert_with(|| json!({})) {
+                amounts.entry(name).or_insert(amount);
+            }
+        }
+    }
+}
+
+/// Gives a new pod's containers the requests and limits that they lack.
+pub fn set_defaults(range: &Object, pod: &mut Object) {
+    let mut notes = Vec::new();
+    for item in LimitRange::of(range).spec().limits().filter(|item| item.type_() == "Container") {
+        // Earlier releases stored items without their derived defaults.
+        let mut item = item.json().clone();
+        item.as_object_mut().into_iter().for_each(complete);
+        let (item, mut edit) = (LimitRangeItem::new(&item), Pod::edit(pod));
+        for container in edit.spec().containers().items() {
+            notes.extend(fill(item, container, "container"));
+        }
+        for container in edit.spec().init_containers().items() {
+            notes.extend(fill(item, container, "init container"));
+        }
+    }
+    if !notes.is_empty() {
+        pod.set_annotation(ANNOTATION, &format!("LimitRanger plugin set: {}", notes.join("; ")));
+    }
+}
+
+fn fill(item: LimitRangeItem<'_>, mut container: Edit<'_, Container<'_>>, noun: &str) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (what, defaults) in [("request", item.default_request()), ("limit", item.default())] {
+        let (mut resources, mut added) = (container.resources(), Vec::new());
+        for (name, amount) in defaults.iter() {
+            let mut amounts = if what == "request" { resources.requests() } else { resources.limits() };
+            if amounts.key(name).view().exists() {
+                continue;
+            }
+            amounts.key(name).set(amount);
+            added.push(name);
+        }
+        if !added.is_empty() {
+            notes.push(format!("{} {what} for {noun} {}", added.join(", "), container.view().name()));
+        }
+    }
+    notes
+}
+
+/// Whether LimitRanges constrain this write. A pod's resources cannot change, and a stored claim is checked only
+/// when it is resized.
+pub fn applies(kind: &Kind, old: Option<&Object>, new: &Object) -> bool {
+    match kind.id() {
+        Pod::ID => old.is_none(),
+        PersistentVolumeClaim::ID => old.is_none_or(|old| storage(old) != storage(new)),
+        _ => false,
+    }
+}
+
+fn storage(claim: &Object) -> Option<Quantity> {
+    PersistentVolumeClaim::of(claim).spec().resources().requests().quantity("storage")
+}
+
+/// Why a pod or claim is outside the range.
+pub fn violation(range: &Object, kind: &Kind, object: &Object) -> Option<String> {
+    let (spec, mut found) = (Pod::of(object).spec(), Vec::new());
+    let containers = || spec.containers().chain(spec.init_containers());
+    for item in LimitRange::of(range).spec().limits() {
+        match (kind.id(), item.type_()) {
+            (Pod::ID, "Container") => {
+                for container in containers() {
+                    let resources = container.resources();
+                    let amounts =
+                        |name: &str| (resources.requests().quantity(name), resources.limits().quantity(name));
+                    check(item, &format!("container {}", container.name()), amounts, &mut found);
+                }
+            }
+            (Pod::ID, "Pod") => {
+                let set = |total: Quantity| (total.0 > 0).then_some(total);
+                let amounts =
+                    |name: &str| (set(resources::request(spec, name)), set(resources::limit(spec, name)));
+                check(item, "the pod", amounts, &mut found);
+            }
+            (PersistentVolumeClaim::ID, "PersistentVolumeClaim") => {
+                check(item, "the claim", |_| (storage(object), storage(object)), &mut found);
+            }
+            _ => {}
+        }
+    }
+    (!found.is_empty()).then(|| format!("violates LimitRange {}: {}", range.name(), found.join("; ")))
+}
+
+/// `amounts` gives the request and the limit of a resource.
+fn check(
+    item: LimitRangeItem<'_>,
+    subject: &str,
+    amounts: impl Fn(&str) -> (Option<Quantity>, Option<Quantity>),
+    found: &mut Vec<String>,
+) {
+    let mut names: Vec<&str> = [item.min(), item.max(), item.max_limit_request_ratio(), item.default()]
+        .into_iter()
+        .flat_map(|bounds| bounds.iter().map(|(name, _)| name))
+        .collect();
+    names.sort_unstable();
+    names.dedup();
+    for name in names {
+        let ((request, limit), text) = (amounts(name), |amount: Quantity| format(name, amount));
+        let given = || request.into_iter().chain(limit);
+        if let Some(min) = item.min().quantity(name)
+            && (request.is_none() || given().any(|amount| amount < min))
+        {
+            found.push(format!("{subject} must request at least {} of {name}", text(min)));
+        }
+        if let Some(max) = item.max().quantity(name)
+            && (limit.is_none() || given().any(|amount| amount > max))
+        {
+            found.push(format!("{subject} must be limited to at most {} of {name}", text(max)));
+        }
+        if let Some(ratio) = item.max_limit_request_ratio().quantity(name)
+            && request.zip(limit).is_none_or(|(request, limit)| {
+                limit.0 == 0 || limit.0.saturating_mul(1000) > request.0.saturating_mul(ratio.0)
+            })
+        {
+            let ratio = format("", ratio);
+            found.push(format!("{subject} needs a {name} limit of at most {ratio} times its request"));
+        }
+        if let Some(limit) = limit.filter(|limit| item.type_() == "Container" && request > Some(*limit)) {
+            found.push(format!("{subject} requests more {name} than its limit of {}", text(limit)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(item: Value) -> Object {
+        Object(json!({"metadata": {"name": "r"}, "spec": {"limits": [item]}}))
+    }
+
+    fn pod(resources: Value) -> Object {
+        Object(json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}))
+    }
+
+    #[test]
+    fn defaults_come_from_the_bounds_and_keep_given_values() {
+        let range = range(json!({"type": "Container", "max": {"cpu": "1"}, "min": {"memory": "1Mi"}}));
+        let mut pod = pod(json!({"requests": {"cpu": "100m"}}));
+        set_defaults(&range, &mut pod);
+        let expected = json!({"requests": {"cpu": "100m", "memory": "1Mi"}, "limits": {"cpu": "1"}});
+        assert_eq!(pod.0["spec"]["containers"][0]["resources"], expected);
+        assert_eq!(violation(&range, Pod::KIND, &pod), None);
+        let once = pod.clone();
+        set_defaults(&range, &mut pod);
+        assert_eq!(pod, once);
+    }
+
+    #[test]
+    fn each_bound_is_checked() {
+        let pod = pod(json!({"requests": {"cpu": "1"}, "limits": {"cpu": "3"}}));
+        for (bound, passes, fails) in
+            [("min", "1", "2"), ("max", "3", "2"), ("maxLimitRequestRatio", "3", "2.5")]
+        {
+            for type_ in ["Container", "Pod"] {
+                let found = |amount| {
+                    violation(&range(json!({"type": type_, bound: {"cpu": amount}})), Pod::KIND, &pod)
+                };
+                assert!(found(passes).is_none() && found(fails).is_some(), "{type_} {bound}");
+            }
+        }
+    }
+}

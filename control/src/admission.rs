@@ -1,0 +1,153 @@
+//! Admits the objects that controllers create: LimitRanges, webhooks, Pod Security and quotas, in this order.
+//!
+//! An object that no webhook matches is decided at once, so it stays in its controller's transaction. Any other is
+//! handed to the agent ([`Request`]), and its controller creates it in a later step if it still wants the same
+//! object. Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let
+//! it run.
+
+mod tickets;
+
+use api::kinds::Kind;
+use api::quota::Meter;
+use api::typed::{
+    Job, LimitRange, MutatingWebhookConfiguration, PersistentVolumeClaim, Pod, PodTemplateSpec, ReplicaSet,
+    ResourceQuota,
+};
+use api::webhooks::{self, Action, Operation};
+use api::{Object, first_status, limit_range};
+use raft_store::version;
+
+use crate::cache::Cached;
+use crate::quota::{self, Census, Transition};
+use crate::step::{Context, Step, namespace_key};
+use crate::template::NewObject;
+use crate::{pod_security, volumes};
+pub use tickets::Request;
+pub(crate) use tickets::{Admissions, Notes, Tickets};
+
+/// The kinds that controllers charge to quotas.
+const CHARGED: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
+
+/// The object to create in this step, which the caller must do. `None` if it has to wait or was refused, as recorded
+/// in the step's [`Notes`].
+pub(crate) fn admit(
+    cx: &Context<'_>,
+    owner: &Cached,
+    mut new: NewObject,
+    step: &mut Step,
+) -> Option<NewObject> {
+    if cx.version < version::EXTENSIONS {
+        return Some(new);
+    }
+    if step.admission.is_stalled {
+        return None;
+    }
+    let (namespace, before) = (owner.object.namespace(), (new.kind == Pod::KIND).then(|| new.object.clone()));
+    let ranges = || cx.cache.in_namespace(LimitRange::KIND, namespace).map(|(_, range)| &range.object);
+    if new.kind == Pod::KIND {
+        ranges().for_each(|range| limit_range::set_defaults(range, &mut new.object));
+    }
+    let mut ticket = None;
+    if !cx.is_simulation && is_matched(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
+        let (id, admitted) = cx.tickets.redeem(cx, owner, &new, step)?;
+        (ticket, new) = (Some(id), admitted);
+    }
+    if before.is_some_and(|before| before != new.object) {
+        reset_status(&mut new.object);
+    }
+    // In a simulation, a mutating webhook is assumed to do what it did for the running pods.
+    let is_checked = new.kind == Pod::KIND && !cx.is_simulation;
+    let insecure =
+        is_checked.then(|| pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object)));
+    let outside = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
+    if let Some(message) = insecure.flatten().or_else(|| outside().map(|why| forbidden(new.kind, &why))) {
+        step.admission.refuse(namespace, message);
+        return None;
+    }
+    let is_charged = charge(cx, new.kind, &new.object, step);
+    step.admission.redeemed.extend(ticket.filter(|_| is_charged));
+    is_charged.then_some(new)
+}
+
+/// Whether a mutating webhook may change the pods of this template.
+pub(crate) fn may_mutate(cx: &Context<'_>, namespace: &str, template: PodTemplateSpec<'_>) -> bool {
+    let configurations = [MutatingWebhookConfiguration::KIND];
+    cx.cache.of_kind(configurations[0]).next().is_some()
+        && is_matched(cx, &configurations, namespace, Pod::KIND, &Object(template.json().clone()))
+}
+
+fn is_matched(
+    cx: &Context<'_>,
+    configurations: &[&Kind],
+    namespace: &str,
+    kind: &'static Kind,
+    object: &Object,
+) -> bool {
+    let action = Action { operation: Operation::Create, kind, subresource: "", equivalents: &[] };
+    let configurations = configurations.iter().flat_map(|kind| cx.cache.of_kind(kind));
+    configurations.flat_map(|(_, cached)| webhooks::of(&cached.object)).any(|webhook| {
+        let namespace = cx.cached(&namespace_key(namespace)).map(|cached| &cached.object);
+        action.version_for(webhook).is_some()
+            && webhooks::selects(webhook, kind, namespace, [Some(object), None])
+    })
+}
+
+/// Derives the first status of a pod again. One that already has its node stays scheduled.
+fn reset_status(pod: &mut Object) {
+    let (conditions, status) = (Pod::of(pod).status().conditions().json().clone(), first_status::of_pod(pod));
+    Pod::edit(pod).status().set_json(status);
+    if !Pod::of(pod).spec().node_name().is_empty() && !conditions.is_null() {
+        Pod::edit(pod).status().conditions().set_json(conditions);
+    }
+}
+
+fn forbidden(kind: &Kind, why: &str) -> String {
+    format!("{} is forbidden: {why}", kind.resource())
+}
+
+/// Charges a new object to its namespace's quotas, or refuses it. What the step deletes counts in its favor, so a pod
+/// of a dead node never blocks its own replacement.
+pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, step: &mut Step) -> bool {
+    let namespace = object.namespace();
+    let mut quotas = cx.cache.in_namespace(ResourceQuota::KIND, namespace).peekable();
+    if cx.version < version::EXTENSIONS || quotas.peek().is_none() {
+        return true;
+    }
+    let earlier = step.writes.iter().filter_map(|(key, write)| {
+        let (old, new) = (cx.cached(key), write.object.as_ref());
+        let kind =
+            new.map(|(kind, _)| *kind).or(old.map(|old| old.kind)).filter(|kind| CHARGED.contains(kind))?;
+        Some(Transition { kind, old: old.map(|old| &old.object), new: new.map(|(_, object)| object) })
+    });
+    let writes: Vec<Transition<'_>> =
+        earlier.chain([Transition { kind, old: None, new: Some(object) }]).collect();
+    let meter =
+        Meter { now: cx.now.wall, default_class: volumes::class::default(cx.cache).map(String::from) };
+    let (mut census, mut charged) = (Census::new(cx.view, &meter, namespace), Vec::new());
+    for (key, cached) in quotas {
+        // The recorded usage includes planned writes, which a count of the store would miss.
+        let recount =
+            |name: &str, recorded: Option<_>| recorded.unwrap_or_else(|| census.usage(&cached.object, name));
+        match quota::charge(&meter, &cached.object, &writes, recount) {
+            Ok(updated) => charged.extend(updated.map(|updated| (key, updated))),
+            Err(why) => {
+                step.read(key.clone());
+                step.admission.refuse(namespace, forbidden(kind, &why));
+                return false;
+            }
+        }
+    }
+    for (key, updated) in charged {
+        step.writes.retain(|(written, _)| written != key);
+        step.put(key.clone(), ResourceQuota::KIND, updated);
+    }
+    true
+}
+
+/// Reports the step's refusal with an event, for an owner that has no condition for it.
+pub(crate) fn report(owner: &Cached, reason: &'static str, step: &mut Step) {
+    if let Some(message) = step.admission.refusal.clone() {
+        step.warn((owner.kind, &owner.object), reason, message);
+        step.admission.event = step.events.pop();
+    }
+}

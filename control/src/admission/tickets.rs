@@ -1,0 +1,261 @@
+//! Tracks the objects that have been sent to webhooks, and the refusals, for each work item.
+//!
+//! A reconciliation only reads the tickets, because its step may be discarded. It finds its own by a fingerprint of
+//! the object without the parts that differ on every attempt.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::kinds::Kind;
+use api::typed::{LimitRange, Namespace, Pod, ResourceQuota};
+use api::{Object, service_accounts, webhooks};
+use jiff::SignedDuration;
+use sha2::{Digest, Sha256};
+
+use crate::cache::Cached;
+use crate::key::ObjectKey;
+use crate::queue::{Queue, Work};
+use crate::step::{Context, EventRecord, Step};
+use crate::template::NewObject;
+
+/// The most objects of one owner that are at webhooks at once. After a refusal, it is one.
+const MAX_IN_FLIGHT: usize = 16;
+/// How long a webhook's consent may be used.
+const VALID_MS: u64 = 30_000;
+/// The wait after the first refusal. It doubles with each further one.
+const FIRST_BACKOFF_MS: u64 = 500;
+const MAX_BACKOFF_MS: u64 = 30_000;
+
+type Fingerprint = [u8; 32];
+
+/// An object to send to the webhooks. The agent answers with [`crate::Control::record_admission`].
+#[derive(Debug)]
+pub struct Request {
+    pub id: u64,
+    /// The kind of the object whose controller creates it.
+    pub owner: &'static Kind,
+    pub kind: &'static Kind,
+    pub object: Object,
+}
+
+/// What admission did in one step.
+#[derive(Debug, Default)]
+pub struct Notes {
+    pub refusal: Option<String>,
+    /// An object is at a webhook.
+    pub is_waiting: bool,
+    /// No further object can be admitted in this step.
+    pub is_stalled: bool,
+    pub(super) event: Option<EventRecord>,
+    /// The tickets that are used up if the step is applied.
+    pub(super) redeemed: Vec<u64>,
+    /// The tickets that the step has matched to an object.
+    matched: Vec<u64>,
+    requests: Vec<(Ticket, Request)>,
+    /// The namespace whose limits or policy caused the refusal.
+    limited_by: Option<String>,
+}
+
+impl Notes {
+    pub fn is_held(&self) -> bool {
+        self.is_waiting || self.refusal.is_some()
+    }
+
+    pub(super) fn refuse(&mut self, namespace: &str, message: String) {
+        (self.refusal, self.limited_by, self.is_stalled) = (Some(message), Some(namespace.into()), true);
+    }
+}
+
+#[derive(Debug)]
+struct Ticket {
+    fingerprint: Fingerprint,
+    owner: OwnerVersion,
+    /// The object as the webhooks returned it, and until when it may be used.
+    admitted: Option<(Object, u64)>,
+}
+
+/// An owner's UID and generation. A refusal says nothing about another template.
+type OwnerVersion = (String, i64);
+
+#[derive(Debug)]
+struct Refusal {
+    message: String,
+    owner: OwnerVersion,
+    backoff_ms: u64,
+    retry_at: u64,
+}
+
+/// The state of one work item.
+#[derive(Debug, Default)]
+pub struct Tickets {
+    by_id: BTreeMap<u64, Ticket>,
+    refusal: Option<Refusal>,
+    /// The message of the last event.
+    reported: Option<String>,
+}
+
+impl Tickets {
+    pub const NONE: &Tickets = &Tickets { by_id: BTreeMap::new(), refusal: None, reported: None };
+
+    /// The admitted form of this object and its ticket. Otherwise notes why there is none, and asks for one if it may.
+    pub(super) fn redeem(
+        &self,
+        cx: &Context<'_>,
+        owner: &Cached,
+        new: &NewObject,
+        step: &mut Step,
+    ) -> Option<(u64, NewObject)> {
+        let (fingerprint, notes) = (fingerprint(new), &mut step.admission);
+        let version = (owner.object.uid().to_string(), owner.object.generation());
+        let key = |object: &Object| ObjectKey::new(new.kind, object.namespace(), object.name());
+        let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
+        let own = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
+        let mut admitted = own().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
+        if let Some((id, object)) = admitted.find(|(_, object)| cx.cached(&key(object)).is_none()) {
+            notes.matched.push(id);
+            return Some((id, NewObject { key: key(object), kind: new.kind, object: object.clone() }));
+        }
+        let pending = own().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
+        let has_admitted = unmatched().any(|(_, ticket)| ticket.admitted.is_some());
+        let refusal = self.refusal.as_ref().filter(|refusal| refusal.owner == version);
+        let current = self.by_id.values().filter(|ticket| ticket.owner == version);
+        let in_flight = current.filter(|ticket| ticket.admitted.is_none()).count() + notes.requests.len();
+        let wait_ms = refusal.map_or(0, |refusal| refusal.retry_at.saturating_sub(cx.now.millis));
+        notes.is_waiting |= wait_ms == 0;
+        notes.refusal = notes.refusal.take().or(refusal.map(|refusal| refusal.message.clone()));
+        match pending {
+            Some(id) => notes.matched.push(id),
+            None if wait_ms == 0 && in_flight < refusal.map_or(MAX_IN_FLIGHT, |_| 1) => {
+                let request =
+                    Request { id: 0, owner: owner.kind, kind: new.kind, object: new.object.clone() };
+                notes.requests.push((Ticket { fingerprint, owner: version, admitted: None }, request));
+            }
+            None => notes.is_stalled = !has_admitted || notes.matched.len() >= self.by_id.len(),
+        }
+        if let Ok(at) = cx.now.wall.checked_add(SignedDuration::from_millis(wait_ms.cast_signed()))
+            && wait_ms > 0
+        {
+            step.wake_at(at);
+        }
+        None
+    }
+}
+
+fn fingerprint(new: &NewObject) -> Fingerprint {
+    let mut object = new.object.clone();
+    let has_generated_name = new.kind == Pod::KIND && Pod::of(&object).spec().hostname() != object.name();
+    let volume = Pod::of(&object).spec().volumes().find(|volume| service_accounts::is_automounted(*volume));
+    let volume = volume.map(|volume| volume.name().to_string());
+    object.edit_meta().uid().remove();
+    object.edit_meta().creation_timestamp().remove();
+    Pod::edit(&mut object).status().remove();
+    if has_generated_name {
+        object.edit_meta().name().remove();
+    }
+    // A Job's labels contain its UID, and a pod's token volume has a random name.
+    let mut text = object.0.to_string().replace(new.object.uid(), "");
+    if let Some(volume) = volume {
+        text = text.replace(&volume, "");
+    }
+    Sha256::digest(text).into()
+}
+
+/// The tickets of all work items.
+#[derive(Debug, Default)]
+pub struct Admissions {
+    by_work: BTreeMap<Work, Tickets>,
+    /// The work that waits for a change of a namespace's quotas, LimitRanges or labels.
+    limited: BTreeMap<String, BTreeSet<Work>>,
+    last_id: u64,
+    pub requests: Vec<Request>,
+    pub events: Vec<EventRecord>,
+}
+
+impl Admissions {
+    pub fn of(&self, work: &Work) -> &Tickets {
+        self.by_work.get(work).unwrap_or(Tickets::NONE)
+    }
+
+    /// Takes a step's requests, whether or not the step is applied.
+    pub fn note(&mut self, work: &Work, notes: &mut Notes) {
+        if !notes.is_held() {
+            if let Some(tickets) = self.by_work.get_mut(work) {
+                tickets.reported = None;
+            }
+            return;
+        }
+        let tickets = self.by_work.entry(work.clone()).or_default();
+        for (ticket, request) in notes.requests.drain(..) {
+            self.last_id += 1;
+            tickets.by_id.insert(self.last_id, ticket);
+            self.requests.push(Request { id: self.last_id, ..request });
+        }
+        if let Some(event) =
+            notes.event.take().filter(|event| tickets.reported.as_ref() != Some(&event.message))
+        {
+            tickets.reported = Some(event.message.clone());
+            self.events.push(event);
+        }
+        if let Some(namespace) = notes.limited_by.take() {
+            self.limited.entry(namespace).or_default().insert(work.clone());
+        }
+    }
+
+    /// Each ticket creates at most one object, even if its transaction is rejected.
+    pub fn use_up(&mut self, work: &Work, notes: &Notes) {
+        if let Some(tickets) = self.by_work.get_mut(work) {
+            tickets.by_id.retain(|id, _| !notes.redeemed.contains(id));
+        }
+    }
+
+    /// Records the webhooks' answer, and returns the work that waits for it.
+    pub fn answer(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) -> Option<Work> {
+        let (work, tickets) = self.by_work.iter_mut().find(|(_, tickets)| tickets.by_id.contains_key(&id))?;
+        let ticket = tickets.by_id.remove(&id)?;
+        match result {
+            Ok(object) => {
+                tickets.by_id.insert(id, Ticket { admitted: Some((object, now_ms + VALID_MS)), ..ticket });
+                tickets.refusal.take_if(|refusal| refusal.retry_at <= now_ms);
+            }
+            Err(message) => match tickets.refusal.as_ref().filter(|refusal| refusal.owner == ticket.owner) {
+                // Another object of the same attempt.
+                Some(refusal) if refusal.retry_at > now_ms => {}
+                last => {
+                    let backoff_ms =
+                        last.map_or(FIRST_BACKOFF_MS, |last| (2 * last.backoff_ms).min(MAX_BACKOFF_MS));
+                    tickets.refusal = Some(Refusal {
+                        message,
+                        owner: ticket.owner,
+                        backoff_ms,
+                        retry_at: now_ms + backoff_ms,
+                    });
+                }
+            },
+        }
+        Some(work.clone())
+    }
+
+    pub fn expire(&mut self, now_ms: u64) {
+        self.by_work.retain(|_, tickets| {
+            tickets
+                .by_id
+                .retain(|_, ticket| ticket.admitted.as_ref().is_none_or(|(_, until)| *until > now_ms));
+            let is_idle = tickets.by_id.is_empty();
+            tickets.refusal.take_if(|refusal| is_idle && refusal.retry_at + MAX_BACKOFF_MS < now_ms);
+            !is_idle || tickets.refusal.is_some() || tickets.reported.is_some()
+        });
+    }
+
+    /// Queues the work that may be decided differently after this object has changed.
+    pub fn on_change(&mut self, cached: &Cached, queue: &mut Queue) {
+        let namespace = match cached.kind.id() {
+            ResourceQuota::ID | LimitRange::ID => cached.object.namespace(),
+            Namespace::ID => cached.object.name(),
+            // Answers to the old configuration are ignored.
+            _ if webhooks::KINDS.contains(&cached.kind) => {
+                return queue.extend(std::mem::take(&mut self.by_work).into_keys());
+            }
+            _ => return,
+        };
+        queue.extend(self.limited.remove(namespace).unwrap_or_default());
+    }
+}

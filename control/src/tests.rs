@@ -1,5 +1,6 @@
 //! Controller tests against a real in-memory store.
 
+mod admission;
 mod affinity;
 mod agent_down;
 mod balancers;

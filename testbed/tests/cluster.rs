@@ -3,6 +3,8 @@
 
 #[path = "cluster/acme.rs"]
 mod acme;
+#[path = "cluster/admission.rs"]
+mod admission;
 #[path = "cluster/api.rs"]
 mod api;
 #[path = "cluster/api_client.rs"]

@@ -1,0 +1,319 @@
+//! Tests that controllers create only what webhooks, LimitRanges and quotas admit.
+
+use api::Object;
+use api::skein_v1::{NodeForecast, QuorumForecast};
+use raft_store::{Command, Key, Op, Transaction, Version};
+use serde_json::{Value, json};
+
+use super::fixture::{Fixture, deployment};
+use crate::admission::Request;
+use crate::conditions;
+use crate::forecast::Forecaster;
+use crate::replica_set::REPLICA_FAILURE;
+
+const KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
+
+/// Three pods, on a cluster of three nodes.
+fn workload(kind: &str) -> Value {
+    let mut body = deployment("w", 3);
+    match kind {
+        "Job" => body["spec"]["parallelism"] = json!(3),
+        "StatefulSet" => body["spec"]["podManagementPolicy"] = json!("Parallel"),
+        _ => {}
+    }
+    body
+}
+
+fn cluster() -> Fixture {
+    Fixture::new(&["a", "b", "c"])
+}
+
+fn watch(fixture: &mut Fixture, resource: &str) {
+    let rule =
+        json!({"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]});
+    let webhook = json!({"rules": [rule], "objectSelector": {"matchLabels": {"app": "w"}}});
+    fixture.create("MutatingWebhookConfiguration", json!({"metadata": {"name": "a"}, "webhooks": [webhook]}));
+}
+
+fn limit(fixture: &mut Fixture, hard: Value) {
+    fixture.create("ResourceQuota", json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}));
+}
+
+fn used(fixture: &Fixture) -> Value {
+    fixture.get("ResourceQuota", "q").unwrap().0["status"]["used"].take()
+}
+
+fn requests(fixture: &mut Fixture) -> Vec<Request> {
+    fixture.converge();
+    fixture.control.take_admissions().0
+}
+
+fn admit(fixture: &mut Fixture, requests: Vec<Request>) {
+    for Request { id, mut object, .. } in requests {
+        object.set_label("admitted", "yes");
+        fixture.control.record_admission(id, Ok(object), fixture.millis);
+        fixture.converge();
+    }
+}
+
+fn failure(fixture: &Fixture, kind: &str) -> String {
+    let owner = fixture.get(kind, "w").unwrap();
+    conditions::get(&owner, REPLICA_FAILURE).map_or("", |condition| condition.message()).into()
+}
+
+fn is_admitted(object: &Object) -> bool {
+    object.label("admitted").is_some()
+}
+
+#[test]
+fn pods_exist_only_once_admitted_and_a_new_leader_asks_again() {
+    for kind in KINDS {
+        let mut fixture = cluster();
+        watch(&mut fixture, "pods");
+        fixture.create(kind, workload(kind));
+        let mut first = requests(&mut fixture);
+        assert_eq!((first.len(), fixture.list("Pod").len()), (3, 0), "{kind}");
+        admit(&mut fixture, first.split_off(2));
+        assert_eq!((requests(&mut fixture).len(), fixture.list("Pod").len()), (0, 1), "{kind}");
+        fixture.new_leader();
+        let second = requests(&mut fixture);
+        assert_eq!(second.len(), 2, "{kind}");
+        admit(&mut fixture, second);
+        let pods = fixture.list("Pod");
+        assert!(
+            pods.len() == 3 && pods.iter().all(is_admitted) && !fixture.spread().contains_key(""),
+            "{kind}"
+        );
+    }
+}
+
+#[test]
+fn a_refusal_is_reported_once_and_retried_with_backoff() {
+    for kind in KINDS {
+        let mut fixture = cluster();
+        watch(&mut fixture, "pods");
+        fixture.create(kind, workload(kind));
+        let mut calls = 0;
+        for _ in 0..60 {
+            for request in requests(&mut fixture) {
+                calls += 1;
+                fixture.control.record_admission(request.id, Err("no".into()), fixture.millis);
+            }
+            fixture.millis += 1_000;
+        }
+        assert!((6..=12).contains(&calls), "{kind}: {calls}");
+        assert_eq!(
+            (failure(&fixture, kind).as_str(), fixture.event_count("FailedCreate")),
+            ("no", 1),
+            "{kind}"
+        );
+        fixture.delete("MutatingWebhookConfiguration", "a", None);
+        fixture.settle();
+        assert_eq!((fixture.active().len(), failure(&fixture, kind).as_str()), (3, ""), "{kind}");
+    }
+}
+
+#[test]
+fn a_silent_webhook_delays_no_other_pod_and_costs_it_no_transaction() {
+    let mut fixture = cluster();
+    watch(&mut fixture, "pods");
+    fixture.deployment("w", 1_000);
+    assert_eq!(requests(&mut fixture).len(), 16);
+    fixture.deployment("other", 3);
+    assert_eq!((fixture.settle(), fixture.spread().len()), (1, 3));
+    fixture.converge();
+    fixture.kill_node("a");
+    assert_eq!((fixture.settle(), fixture.active().len(), fixture.spread().len()), (1, 3, 2));
+}
+
+#[test]
+fn consent_to_an_old_template_creates_nothing() {
+    let mut fixture = cluster();
+    watch(&mut fixture, "pods");
+    fixture.create("ReplicaSet", workload("ReplicaSet"));
+    let old = requests(&mut fixture);
+    fixture.change("ReplicaSet", "w", |set| set.set(&["spec", "template", "spec", "hostname"], json!("new")));
+    admit(&mut fixture, old);
+    assert_eq!((fixture.list("Pod").len(), requests(&mut fixture).len()), (0, 3));
+}
+
+#[test]
+fn pod_security_judges_the_mutated_pod() {
+    for is_fixed in [true, false] {
+        let (mut fixture, mut set) = (cluster(), deployment("w", 1));
+        set["spec"]["template"]["spec"]["hostPID"] = json!(is_fixed);
+        fixture.change("Namespace", "default", |namespace| {
+            namespace.set_label(api::pod_security::ENFORCE[0], "baseline")
+        });
+        watch(&mut fixture, "pods");
+        fixture.create("ReplicaSet", set);
+        let mut sent = requests(&mut fixture);
+        sent[0].object.set(&["spec", "hostPID"], json!(!is_fixed));
+        admit(&mut fixture, sent);
+        assert_eq!(fixture.active().len(), usize::from(is_fixed));
+        assert_eq!(failure(&fixture, "ReplicaSet").contains("PodSecurity"), !is_fixed);
+    }
+}
+
+#[test]
+fn a_cron_job_keeps_its_run_due_until_the_job_is_admitted() {
+    let mut fixture = cluster();
+    watch(&mut fixture, "jobs");
+    let job = json!({"metadata": {"labels": {"app": "w"}}, "spec": {"template": deployment("w", 1)["spec"]["template"]}});
+    fixture.create(
+        "CronJob",
+        json!({"metadata": {"name": "w"}, "spec": {"schedule": "* * * * *", "jobTemplate": job}}),
+    );
+    fixture.advance(61);
+    let sent = requests(&mut fixture);
+    assert_eq!((sent.len(), fixture.list("Job").len()), (1, 0));
+    admit(&mut fixture, sent);
+    assert_eq!(fixture.list("Job").iter().map(is_admitted).collect::<Vec<_>>(), [true]);
+}
+
+#[test]
+fn a_quota_limits_every_controller_until_it_is_raised() {
+    for kind in KINDS {
+        let mut fixture = cluster();
+        limit(&mut fixture, json!({"requests.cpu": "250m"}));
+        fixture.create(kind, workload(kind));
+        fixture.converge();
+        assert!(failure(&fixture, kind).contains("must specify requests.cpu for: c"), "{kind}");
+        let limits = json!([{"type": "Container", "defaultRequest": {"cpu": "100m"}}]);
+        fixture.create("LimitRange", json!({"metadata": {"name": "l"}, "spec": {"limits": limits}}));
+        fixture.converge();
+        assert_eq!((fixture.active().len(), used(&fixture)), (2, json!({"requests.cpu": "200m"})), "{kind}");
+        assert!(
+            failure(&fixture, kind).contains("exceeded quota: q, requested: requests.cpu=100m"),
+            "{kind}"
+        );
+        assert_eq!(fixture.active()[0].text("/status/qosClass"), "Burstable");
+        let revision = fixture.view().revision();
+        fixture.new_leader();
+        fixture.advance(300);
+        assert_eq!(fixture.view().revision(), revision, "{kind} keeps writing");
+        fixture
+            .change("ResourceQuota", "q", |quota| quota.set(&["spec", "hard", "requests.cpu"], json!("1")));
+        fixture.converge();
+        assert_eq!((fixture.active().len(), failure(&fixture, kind).as_str()), (3, ""), "{kind}");
+    }
+}
+
+#[test]
+fn a_plan_fails_if_a_client_took_the_room_first() {
+    let mut fixture = cluster();
+    limit(&mut fixture, json!({"pods": "3"}));
+    fixture.settle();
+    fixture.deployment("w", 3);
+    let batches = fixture.plan();
+    fixture.create(
+        "Pod",
+        json!({"metadata": {"name": "p"}, "spec": deployment("p", 1)["spec"]["template"]["spec"]}),
+    );
+    fixture.change("ResourceQuota", "q", |quota| quota.set(&["status", "used", "pods"], json!("1")));
+    assert!(batches.into_iter().all(|batch| !fixture.apply(batch)));
+    fixture.converge();
+    assert_eq!((fixture.active().len(), used(&fixture)), (3, json!({"pods": "3"})));
+}
+
+#[test]
+fn claims_and_replica_sets_are_charged() {
+    let (mut fixture, mut set) = (cluster(), workload("StatefulSet"));
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
+    let storage = "local-path.storageclass.storage.k8s.io/requests.storage";
+    limit(&mut fixture, json!({storage: "2Gi", "count/replicasets.apps": "0"}));
+    fixture.create("StatefulSet", set);
+    fixture.deployment("other", 1);
+    fixture.converge();
+    assert_eq!(
+        (fixture.active().len(), used(&fixture)),
+        (2, json!({storage: "2Gi", "count/replicasets.apps": "0"}))
+    );
+    let events = fixture.control.take_admissions().1;
+    assert!(
+        events.len() == 1 && events[0].message.starts_with("replicasets.apps is forbidden"),
+        "{events:?}"
+    );
+}
+
+#[test]
+fn pods_of_a_dead_node_do_not_block_their_replacements() {
+    for kind in ["ReplicaSet", "StatefulSet", "Job"] {
+        let mut fixture = cluster();
+        limit(&mut fixture, json!({"pods": "3"}));
+        fixture.create(kind, workload(kind));
+        fixture.converge();
+        fixture.kill_node("a");
+        fixture.advance(120);
+        assert!(
+            fixture.active().len() == 3 && !fixture.spread().contains_key("a"),
+            "{kind}: {:?}",
+            fixture.spread()
+        );
+        assert_eq!(
+            (fixture.event_count("FailedCreate"), used(&fixture)),
+            (0, json!({"pods": "3"})),
+            "{kind}"
+        );
+    }
+}
+
+#[test]
+fn a_stored_quota_applies_after_the_upgrade_and_spares_running_pods() {
+    let mut fixture = Fixture::at_version(&["a", "b", "c"], Version(4));
+    limit(&mut fixture, json!({"pods": "1"}));
+    fixture.deployment("w", 3);
+    fixture.converge();
+    fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
+    fixture.converge();
+    assert_eq!(used(&fixture), json!({"pods": "3"}));
+    fixture.kill_node("a");
+    fixture.change("Deployment", "w", |one| one.set(&["spec", "replicas"], json!(4)));
+    fixture.converge();
+    assert!(fixture.active().len() == 3 && !fixture.spread().contains_key("a"), "{:?}", fixture.spread());
+}
+
+#[test]
+fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
+    let mut fixture = cluster();
+    limit(&mut fixture, json!({"pods": "3"}));
+    fixture.deployment("w", 3);
+    fixture.converge();
+    watch(&mut fixture, "pods");
+    let reasons = |fixture: &Fixture| -> Vec<String> {
+        let quorum = QuorumForecast { holds: true, ..Default::default() };
+        let given = NodeForecast { node: "a".into(), quorum, ..Default::default() };
+        let forecast =
+            Forecaster::new(fixture.view(), fixture.now(), Default::default(), false).predict(given);
+        forecast.workloads.into_iter().map(|workload| workload.reason).collect()
+    };
+    assert!(reasons(&fixture).is_empty());
+    fixture.change("ResourceQuota", "q", |quota| quota.set(&["spec", "hard", "cpu"], json!("1")));
+    assert!(reasons(&fixture)[0].contains("must specify cpu"));
+}
+
+#[test]
+fn the_extra_pod_of_a_move_is_admitted_like_any_other() {
+    for has_room in [true, false] {
+        let mut fixture = Fixture::new(&["a"]);
+        limit(&mut fixture, json!({"pods": if has_room { "3" } else { "2" }}));
+        fixture.deployment("w", 2);
+        fixture.converge();
+        fixture.add_node("b", json!({}));
+        watch(&mut fixture, "pods");
+        fixture.advance(5);
+        let request = Op::Put { key: Key::from(crate::rebalance::REQUEST), value: b"{}".to_vec().into() };
+        fixture.transact(Transaction { compares: vec![], ops: vec![request] }, None);
+        let sent = requests(&mut fixture);
+        assert_eq!((sent.len(), fixture.active().len()), (1, 2));
+        admit(&mut fixture, sent);
+        for _ in 0..10 {
+            fixture.advance(1);
+            fixture.run_nodes();
+        }
+        let moved = fixture.active().iter().filter(|pod| is_admitted(pod)).count();
+        assert_eq!((fixture.active().len(), moved), (2, usize::from(has_room)));
+        assert!(fixture.view().get(crate::rebalance::REQUEST.as_bytes()).is_none(), "the request ends");
+    }
+}

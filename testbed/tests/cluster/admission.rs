@@ -1,0 +1,255 @@
+//! Admission webhooks, quotas and aggregated APIs on one cluster, whose leader is killed while all three are in use.
+
+#[path = "admission/aggregation.rs"]
+mod aggregation;
+#[path = "admission/quotas.rs"]
+mod quotas;
+#[path = "admission/server.rs"]
+mod server;
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use serde_json::{Value, json};
+use testbed::Kind;
+
+use crate::world::{World, app, pod};
+use server::Server;
+
+const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+/// A webhook for all operations on a resource, and the objects with the label `app: LABEL`.
+fn webhook(server: &Server, path: &str, resource: &str, label: &str) -> Value {
+    json!({
+        "name": format!("{path}.hook.test"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"caBundle": server.ca_bundle, "service": {"namespace": "default", "name": "hook", "path": format!("/{path}")}},
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": [resource]}],
+        "objectSelector": if label.is_empty() { json!({}) } else { json!({"matchLabels": {"app": label}}) },
+    })
+}
+
+fn with(mut webhook: Value, field: &str, value: Value) -> Value {
+    webhook[field] = value;
+    webhook
+}
+
+/// Replaces the `mutating` or `validating` configuration. Other nodes must obey it at once.
+fn configure(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
+    let path = format!("{CONFIGURATIONS}/{kind}webhookconfigurations");
+    let _ = world.api(host).delete(&format!("{path}/test"));
+    world.api(host).post(&path, &json!({"metadata": {"name": "test"}, "webhooks": webhooks})).unwrap();
+}
+
+fn map(label: &str) -> Value {
+    json!({"metadata": {"generateName": "m-", "labels": {"app": label}}, "data": {"a": "b"}})
+}
+
+#[track_caller]
+fn assert_fails(result: Result<Value, testbed::http::HttpError>, expected: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(expected), "{error}");
+}
+
+#[test]
+fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
+    let world = &World::of(3, "admission");
+    let server = &Server::start(world);
+    let leader =
+        world.bed.hosts().iter().position(|host| world.status(0).unwrap()["leader"] == host.name()).unwrap();
+    let host = (leader + 1) % 3;
+    webhooks_change_and_deny_writes(world, server);
+    broken_webhooks_follow_their_failure_policy(world, server);
+    webhooks_see_subresources_and_other_versions(world, server);
+    guards_judge_mutated_pods(world, server);
+    quotas::are_exact_under_concurrent_writes(world);
+    aggregation::forwards_authorized_requests(world, server);
+    aggregation::leaves_the_metrics_api_alone(world);
+
+    let replicas =
+        |app: &str| world.running(host, app).iter().filter(|node| *node != world.host(leader).name()).count();
+    world.apply(host, &app("other", 3));
+    world.until("pods run on every node", || world.running(host, "other").len() == 3);
+    quotas::fill(world, host);
+    // One webhook never answers about `stuck`, nodes or leases. The other holds its answers until the leader is dead.
+    let dead =
+        ["nodes", "nodes/*", "leases", "pods/status"].map(|resource| webhook(server, "hang", resource, ""));
+    let dead = dead.into_iter().chain([webhook(server, "hang", "pods", "stuck")]).enumerate();
+    let dead: Vec<Value> =
+        dead.map(|(index, one)| with(one, "name", json!(format!("n{index}.hook.test")))).collect();
+    configure(world, host, "validating", &dead);
+    configure(
+        world,
+        host,
+        "mutating",
+        &[with(webhook(server, "inject", "pods", "meshed"), "timeoutSeconds", json!(30))],
+    );
+    server.is_holding.store(true, SeqCst);
+    let events = world
+        .api(host)
+        .watch("/api/v1/namespaces/default/pods?watch=true&labelSelector=app%3Dmeshed")
+        .unwrap();
+    ["stuck", "meshed"].into_iter().for_each(|name| world.apply(host, &app(name, 3)));
+    world.until("the leader waits for the webhook", || server.reviews("/inject").len() == 3);
+    assert_eq!(
+        server.reviews("/inject")[0]["userInfo"]["username"],
+        "system:serviceaccount:kube-system:replicaset-controller"
+    );
+    assert!(world.pods(host, "meshed").is_empty());
+    server.is_holding.store(false, SeqCst);
+    world.host(leader).kill(Kind::Silent).unwrap();
+
+    world.until("other pods fail over, and the admitted ones run", || {
+        (replicas("other"), replicas("meshed")) == (3, 3)
+    });
+    quotas::let_pods_fail_over(world, host, world.host(leader).name());
+    // A pod that was placed on the dead node is replaced, in the transaction that deletes it.
+    let (mut created, mut running) = (0, std::collections::BTreeSet::new());
+    for event in events {
+        let pod = &event["object"];
+        assert_eq!(pod["spec"]["containers"][1]["name"], "sidecar", "{event}");
+        created +=
+            usize::from(event["type"] == "ADDED" && pod["spec"]["nodeName"] != world.host(leader).name());
+        running.extend((pod["status"]["phase"] == "Running").then(|| pod["metadata"]["name"].to_string()));
+        if running.len() == 3 {
+            break;
+        }
+    }
+    assert_eq!((created, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
+    world.until("the dead webhook is reported", || {
+        let events = world.get_list(host, "events");
+        events.iter().any(|one| {
+            one["reason"] == "FailedCreate" && one["message"].to_string().contains("no response from")
+        })
+    });
+    assert!(
+        server.reviews("/hang").iter().all(|review| review["object"]["metadata"]["labels"]["app"] == "stuck")
+    );
+    world.api(host).delete(&format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test")).unwrap();
+    world.until("the pods are created without it", || replicas("stuck") == 3);
+    aggregation::reports_a_lost_server(world, host);
+}
+
+fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
+    let count =
+        with(webhook(server, "count", "configmaps", "changed"), "reinvocationPolicy", json!("IfNeeded"));
+    configure(world, 0, "mutating", &[count, webhook(server, "add", "configmaps", "changed")]);
+    let conditions =
+        json!([{"name": "a", "expression": "request.operation == 'DELETE' || has(object.data.bad)"}]);
+    let deny = with(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
+    configure(world, 0, "validating", &[deny, webhook(server, "allow", "*", "changed")]);
+
+    let created = world.api(1).post(&format!("{MAPS}?dryRun=All"), &map("changed")).unwrap();
+    assert_eq!(
+        created["data"],
+        json!({"a": "b", "added": "yes", "count": "3"}),
+        "the first webhook is called again"
+    );
+    let seen = server.reviews("/allow");
+    assert_eq!(
+        (seen.len(), &seen[0]["dryRun"], &seen[0]["object"]["data"]),
+        (1, &json!(true), &created["data"])
+    );
+    let before = server.connections.load(SeqCst);
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s", "labels": {"app": "changed"}}, "stringData": {"a": "b"}});
+    let output =
+        world.host(1).command(["skein", "create", "-f", "-"]).stdin(secret.to_string()).run().unwrap();
+    assert!(output.stderr.contains("Warning: seen"), "{}", output.stderr);
+    world.api(1).delete("/api/v1/namespaces/default/secrets/s").unwrap();
+    assert_eq!(server.reviews("/allow")[2]["oldObject"]["data"]["a"], "Yg==");
+    assert_eq!(server.connections.load(SeqCst), before, "connections are reused");
+
+    let kept = world.api(2).post(MAPS, &map("kept")).unwrap();
+    let path = format!("{MAPS}/{}", kept["metadata"]["name"].as_str().unwrap());
+    let denial = "403: admission webhook \"deny.hook.test\" denied the request: not here";
+    assert_fails(
+        world.api(2).merge(&path, &json!({"metadata": {"labels": null}, "data": {"bad": "1"}})),
+        denial,
+    );
+    assert_fails(world.api(2).delete(&path), denial);
+    assert_eq!(server.reviews("/deny").len(), 2, "a denial is not repeated");
+}
+
+fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
+    let hook = |path: &str| webhook(server, path, "configmaps", "");
+    let at = |url: &str, bundle: &str| {
+        with(hook("allow"), "clientConfig", json!({"url": url, "caBundle": bundle}))
+    };
+    configure(world, 0, "mutating", &[at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
+    assert_eq!(world.api(1).post(MAPS, &map("a")).unwrap()["data"]["added"], "yes");
+    for (broken, error) in [
+        (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
+        (hook("huge"), "length limit exceeded"),
+        (hook("other-uid"), "response.uid"),
+        (at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
+    ] {
+        configure(world, 0, "mutating", std::slice::from_ref(&broken));
+        assert_fails(world.api(1).post(MAPS, &map("a")), error);
+        configure(world, 0, "mutating", &[with(broken, "failurePolicy", json!("Ignore"))]);
+        world.api(2).post(MAPS, &map("a")).unwrap();
+    }
+    configure(world, 0, "mutating", &[hook("broken")]);
+    assert_fails(world.api(1).post(MAPS, &map("a")), "its patch leads to an invalid object");
+    // Even a webhook that denies everything can be replaced.
+    configure(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
+    ["mutating", "validating"].into_iter().for_each(|kind| configure(world, 0, kind, &[]));
+    server.forget();
+}
+
+fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) {
+    world.apply(0, &app("scaled", 0));
+    world.apply(0, &pod("p", "sleep 1000", "Always"));
+    let mut older = webhook(server, "allow", "horizontalpodautoscalers", "");
+    older["rules"][0]["apiVersions"] = json!(["v1"]);
+    configure(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
+    configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), older]);
+    world.run(1, &["skein", "scale", "deployment/scaled", "--replicas=5"]);
+    assert_eq!(world.get(1, "deployment", "scaled")["spec"]["replicas"], 2);
+    let spec = json!({"maxReplicas": 2, "scaleTargetRef": {"kind": "Deployment", "name": "none"}});
+    let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers?dryRun=All";
+    world.api(1).post(path, &json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
+    let review = &server.reviews("/allow")[0];
+    assert_eq!(
+        [&review["requestKind"]["version"], &review["object"]["apiVersion"]],
+        ["v2", "autoscaling/v1"]
+    );
+
+    assert_fails(
+        world.api(1).get("/api/v1/namespaces/default/pods/p/exec?command=id&stdout=true"),
+        "not here",
+    );
+    assert_fails(world.api(1).post("/api/v1/namespaces/default/pods/p/eviction", &json!({})), "not here");
+    let summary =
+        |review: &Value| json!([review["operation"], review["kind"]["kind"], review["object"]["command"]]);
+    let reviews = server.reviews("/deny");
+    let seen: Vec<Value> = reviews.iter().filter(|review| review["name"] == "p").map(summary).collect();
+    assert_eq!(seen, [json!(["CONNECT", "PodExecOptions", ["id"]]), json!(["CREATE", "Eviction", null])]);
+    configure(world, 0, "validating", &[]);
+    world.run(0, &["skein", "delete", "deployment/scaled", "pod/p"]);
+}
+
+fn guards_judge_mutated_pods(world: &World, server: &Server) {
+    let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
+    world
+        .api(0)
+        .post("/api/v1/namespaces", &json!({"metadata": {"name": "safe", "labels": labels}}))
+        .unwrap();
+    let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "safe"}});
+    configure(
+        world,
+        0,
+        "mutating",
+        &[with(webhook(server, "host-pid", "pods", ""), "namespaceSelector", selector)],
+    );
+    assert_fails(
+        world.api(1).post("/api/v1/namespaces/safe/pods", &pod("p", "true", "Never")),
+        "violates PodSecurity",
+    );
+    let deployments = "/apis/apps/v1/namespaces/safe/deployments";
+    world.api(1).post(deployments, &app("web", 1)).unwrap();
+    world.until("the controller's pod is rejected too", || {
+        world.api(1).get(&format!("{deployments}/web")).unwrap()["status"]
+            .to_string()
+            .contains("violates PodSecurity")
+    });
+    world.api(1).delete("/api/v1/namespaces/safe").unwrap();
+}

@@ -436,7 +436,7 @@ impl Store {
 }
 
 /// A builder for transactions.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub struct TransactionBuilder(Transaction);
 
 impl TransactionBuilder {

@@ -43,14 +43,22 @@ pub struct Peer {
 }
 
 /// Posts JSON to the webhook of a `clientConfig`, and returns its JSON response.
-pub async fn call(store: &Store, client_config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
+pub async fn call(
+    store: &Store,
+    client_config: &Value,
+    body: &Value,
+    timeout: Duration,
+) -> Result<Value, String> {
     let config = WebhookClientConfig::new(client_config);
     let (place, path) = match (config.url(), config.service()) {
         (Some(url), _) => {
             let Url { host, port, path } = Url::parse(url).map_err(|why| format!("the URL {why}"))?;
             (Place::Host { name: host.into(), port }, path)
         }
-        (None, service) => (Place::service(service.namespace(), service.name(), service.port()), service.path().unwrap_or("")),
+        (None, service) => (
+            Place::service(service.namespace(), service.name(), service.port()),
+            service.path().unwrap_or(""),
+        ),
     };
     let peer = Peer { place, trust: Trust::of(config.ca_bundle()), credential: None };
     let path = format!("{}?timeout={}s", if path.is_empty() { "/" } else { path }, timeout.as_secs());
@@ -61,7 +69,12 @@ pub async fn call(store: &Store, client_config: &Value, body: &Value, timeout: D
 
 impl Peer {
     /// Sends a request that is safe to repeat, and returns its JSON response.
-    pub async fn fetch(&self, store: &Store, request: Request<Bytes>, timeout: Duration) -> Result<Value, String> {
+    pub async fn fetch(
+        &self,
+        store: &Store,
+        request: Request<Bytes>,
+        timeout: Duration,
+    ) -> Result<Value, String> {
         let exchange = async {
             let _turn = pool::turn(format!("{}{}", self.place.authority(), request.uri().path())).await;
             self.exchange(&store.view(), &request).await
@@ -101,8 +114,13 @@ impl Peer {
         (address.clone(), self.place.server_name(), self.trust.clone(), self.credential.is_some())
     }
 
-    async fn send(&self, sender: &mut pool::Sender, request: &Request<Bytes>) -> Result<(StatusCode, Bytes), String> {
-        let failed = |error: &dyn std::fmt::Display| format!("request to {} failed: {error}", self.place.authority());
+    async fn send(
+        &self,
+        sender: &mut pool::Sender,
+        request: &Request<Bytes>,
+    ) -> Result<(StatusCode, Bytes), String> {
+        let failed =
+            |error: &dyn std::fmt::Display| format!("request to {} failed: {error}", self.place.authority());
         let limit = MAX_RESPONSE_BYTES + 2 * request.body().len();
         let mut request = request.clone().map(Full::new);
         request.headers_mut().insert(HOST, self.place.authority().parse().map_err(|error| failed(&error))?);
@@ -119,7 +137,10 @@ impl Peer {
         Ok(self.connect_to(addresses).await?.1)
     }
 
-    async fn connect_to(&self, mut addresses: Vec<Address>) -> Result<(Address, TlsStream<TcpStream>), String> {
+    async fn connect_to(
+        &self,
+        mut addresses: Vec<Address>,
+    ) -> Result<(Address, TlsStream<TcpStream>), String> {
         addresses.reverse();
         let mut failure = String::new();
         while let Some(address) = addresses.pop() {

@@ -79,7 +79,7 @@ impl Schema {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the thread only provides a stack, and is joined at once")]
-fn on_large_stack(work: impl FnOnce() -> Vec<Cause> + Send) -> Vec<Cause> {
+pub(crate) fn on_large_stack(work: impl FnOnce() -> Vec<Cause> + Send) -> Vec<Cause> {
     let failed = |why: String| {
         let message = format!("Internal error: {why}");
         vec![Cause { reason: "InternalError", message, field: causes::NO_FIELD.into() }]

@@ -266,6 +266,16 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/server/skein_api/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/src/server/skein_api/maintenance.rs", 1, Err("any JSON, from administrators")),
     ("agent/src/start.rs", 2, Err("derived JSON, from root")),
+    (
+        "agent/src/webhooks.rs",
+        1,
+        Err("any JSON, with a limit, from a server that an administrator has named"),
+    ),
+    (
+        "agent/src/objects/webhooks/review.rs",
+        1,
+        Err("any JSON in such a response; the patched object is decoded again"),
+    ),
     ("api/src/document.rs", 1, Err("any JSON, from administrators; checked against the schema afterwards")),
     ("api/src/network/cluster.rs", 1, Err("what 'skein init' has written to the store")),
     ("api/src/object.rs", 1, Err("objects that admission has written")),

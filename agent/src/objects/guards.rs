@@ -91,11 +91,11 @@ fn may_use(caller: &Caller, kind: &Kind, name: &str) -> bool {
     caller.may(&Attributes::kind("use", kind).named("", name))
 }
 
-fn namespace_in(view: &View, name: &str) -> Option<Arc<Object>> {
+pub(super) fn namespace_in(view: &View, name: &str) -> Option<Arc<Object>> {
     shared_object(view.get(keys::object(namespace::kind(), "", name).as_bytes())?)
 }
 
 /// The objects of a kind, in one namespace or in all.
-fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
+pub(super) fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
 }

@@ -29,7 +29,8 @@ pub fn warnings(object: &Object, _namespace: &str, view: &View) -> Vec<String> {
 }
 
 fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> {
-    let Some(new) = write.new.filter(|_| write.kind.namespaced && view.version() >= version::EXTENSIONS) else {
+    let Some(new) = write.new.filter(|_| write.kind.namespaced && view.version() >= version::EXTENSIONS)
+    else {
         return Ok(Vec::new());
     };
     let prefix = keys::prefix(ResourceQuota::KIND, Some(new.namespace()));
@@ -77,9 +78,12 @@ impl Objects {
             return Ok(self.store.transact(plan.build(), None).await);
         }
         let turn = turn_of(write.new.map_or("", Object::namespace)).lock();
-        let Ok(_turn) = tokio::time::timeout(Duration::from_secs(10), turn).await else { return Err(contended()) };
+        let Ok(_turn) = tokio::time::timeout(Duration::from_secs(10), turn).await else {
+            return Err(contended());
+        };
         for attempt in 0..MAX_CHARGES {
-            let view = if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
+            let view =
+                if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
             let charges = match charges(&view, write) {
                 Err(_) if attempt == 0 => continue,
                 charges => charges?,

@@ -25,7 +25,6 @@ use super::{Freshness, Objects, Part, WriteOptions, pod, secret};
 use crate::access::User;
 use crate::clock;
 use crate::store::{TransactError, TransactionBuilder};
-pub(super) use conditions::check as check_conditions;
 use review::{Failure, Review};
 
 /// A store key that changes with every webhook configuration, quota and LimitRange. A write that was admitted by
@@ -86,7 +85,12 @@ impl Objects {
 
 impl Admission<'_> {
     fn action(&self) -> Action<'_> {
-        Action { operation: self.operation, kind: self.requested, subresource: &self.subresource, equivalents: &self.equivalents }
+        Action {
+            operation: self.operation,
+            kind: self.requested,
+            subresource: &self.subresource,
+            equivalents: &self.equivalents,
+        }
     }
 
     /// The configurations of one kind whose rules match, in the order of their names.
@@ -131,8 +135,12 @@ impl Admission<'_> {
     /// Checks a valid object against the LimitRanges and the validating webhooks.
     pub async fn validate(&self, view: &View, old: Option<&Object>, new: &Object) -> Result<(), ApiError> {
         let kind = self.model.kind;
+        if webhooks::KINDS.contains(&kind) {
+            return conditions::check(kind, new).await;
+        }
         if limit_range::applies(kind, old, new)
-            && let Some(why) = self.limit_ranges(view).iter().find_map(|range| limit_range::violation(range, kind, new))
+            && let Some(why) =
+                self.limit_ranges(view).iter().find_map(|range| limit_range::violation(range, kind, new))
         {
             return Err(ApiError::Denied { resource: kind.resource(), name: new.name().into(), why });
         }
@@ -153,7 +161,8 @@ impl Admission<'_> {
     /// Asks both kinds of webhooks about a request to a subresource that stores nothing, such as `exec`.
     pub async fn check_options(mut self, view: &View, name: &str, options: Value) -> Result<(), ApiError> {
         self.payload = Payload::Options;
-        let (configurations, mut options) = (self.configurations(view, MutatingWebhookConfiguration::KIND), Object(options));
+        let (configurations, mut options) =
+            (self.configurations(view, MutatingWebhookConfiguration::KIND), Object(options));
         self.run_mutating(view, &configurations, name, None, Some(&mut options)).await?;
         self.run_validating(view, name, None, Some(&options)).await
     }
@@ -225,21 +234,30 @@ impl Admission<'_> {
         old: Option<&Object>,
         mut new: Option<&mut Object>,
     ) -> Result<(), ApiError> {
-        let mut pending: Vec<(Webhook<'_>, Option<Object>)> = all_of(configurations).into_iter().map(|webhook| (webhook, None)).collect();
+        let mut pending: Vec<(Webhook<'_>, Option<Object>)> =
+            all_of(configurations).into_iter().map(|webhook| (webhook, None)).collect();
         for is_last in [false, true] {
             for (webhook, seen) in std::mem::take(&mut pending) {
                 if is_last && seen.as_ref() == new.as_deref() {
                     continue;
                 }
-                let Some((version, review)) = self.ask(view, webhook, name, old, new.as_deref()).await? else { continue };
+                let Some((version, review)) = self.ask(view, webhook, name, old, new.as_deref()).await?
+                else {
+                    continue;
+                };
                 match (review.patched(webhook)?, new.as_deref_mut()) {
                     (None, _) => {}
                     (Some(patched), Some(new)) if self.payload != Payload::Options => {
                         *new = self.accept(version, patched, new).await.map_err(|error| {
-                            review::internal(webhook, &format!("its patch leads to an invalid object: {error}"))
+                            review::internal(
+                                webhook,
+                                &format!("its patch leads to an invalid object: {error}"),
+                            )
                         })?;
                     }
-                    (Some(_), _) => return Err(review::internal(webhook, "this request has no object to change")),
+                    (Some(_), _) => {
+                        return Err(review::internal(webhook, "this request has no object to change"));
+                    }
                 }
                 if webhook.reinvocation_policy() == Some("IfNeeded") {
                     pending.push((webhook, new.as_deref().cloned()));
@@ -279,7 +297,9 @@ impl Admission<'_> {
         let kind = self.model.kind;
         let namespace = kind.namespaced.then(|| guards::namespace_in(view, self.namespace)).flatten();
         let version = self.action().version_for(webhook);
-        let Some(version) = version.filter(|_| webhooks::selects(webhook, kind, namespace.as_deref(), [new, old])) else {
+        let Some(version) =
+            version.filter(|_| webhooks::selects(webhook, kind, namespace.as_deref(), [new, old]))
+        else {
             return Ok(None);
         };
         let objects = [self.in_version(version, new).await?, self.in_version(version, old).await?];
@@ -305,7 +325,9 @@ impl Admission<'_> {
             Err(failure) => return Err(failure.error(webhook, kind, name)),
         }
         self.objects.caller.iter().for_each(|caller| warn(caller, review.warnings()));
-        review.annotations().for_each(|(key, value)| self.annotate(format!("{}/{key}", webhook.name()), value));
+        review
+            .annotations()
+            .for_each(|(key, value)| self.annotate(format!("{}/{key}", webhook.name()), value));
         review.verdict(webhook).map(|()| Some((version, review)))
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::identity::credential::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::failure_detector::lead;
 use crate::members::probe::Pings;
@@ -13,7 +14,13 @@ use crate::recovery::{announcement, consistency};
 use crate::store::sessions;
 
 /// Runs until the process ends.
-pub async fn run(keyring: KeyAccess, pings: Arc<Pings>, images: Arc<Images>, monitor: Arc<Monitor>) {
+pub async fn run(
+    keyring: KeyAccess,
+    pings: Arc<Pings>,
+    images: Arc<Images>,
+    monitor: Arc<Monitor>,
+    credential: Credential,
+) {
     let cluster = &keyring.cluster;
     let mut leadership = cluster.store.leadership();
     loop {
@@ -30,6 +37,7 @@ pub async fn run(keyring: KeyAccess, pings: Arc<Pings>, images: Arc<Images>, mon
                 () = consistency::run(cluster) => {}
                 () = versions::run(&cluster.store, epoch) => {}
                 () = crate::access::keeper::run(cluster) => {}
+                () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
             }

@@ -98,7 +98,13 @@ pub(super) async fn start(
     };
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
     let repositories = Arc::new(crate::server::passwords::Passwords::default());
-    let objects = Objects { store: store.clone(), keys: keyring.clone(), repositories, caller: None };
+    let objects = Objects {
+        store: store.clone(),
+        keys: keyring.clone(),
+        catalog: Arc::default(),
+        repositories,
+        caller: None,
+    };
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),
@@ -110,7 +116,7 @@ pub(super) async fn start(
         lifecycle,
     });
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
-    let server = Arc::new(api_server(&host, &keyring, &monitor, &pings));
+    let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential));
     let peers = PeerServer {
         cluster: cluster.clone(),
         keyring: keyring.clone(),
@@ -128,9 +134,9 @@ pub(super) async fn start(
     spawn(feed_candidates::run(store.clone(), roster.clone(), cluster.me(), suspects.clone()));
     spawn(peer_requests::dispatch(Arc::new(peers), incoming));
     serve_clients(&server, &credential, api)?;
-    spawn(leader::run(keyring.clone(), pings, host.images.clone(), monitor));
+    spawn(leader::run(keyring.clone(), pings, host.images.clone(), monitor, credential.clone()));
     spawn(crate::monitor::history::report_quorum_losses(cluster.clone()));
-    spawn(controllers::run(cluster.clone()));
+    spawn(controllers::run(cluster.clone(), host.objects.clone()));
     spawn(token_secrets::run(host.objects.clone()));
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
@@ -166,7 +172,13 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(shutdown::run(host));
 }
 
-fn api_server(host: &PodHost, keyring: &KeyAccess, monitor: &Arc<Monitor>, pings: &Arc<Pings>) -> ApiServer {
+fn api_server(
+    host: &PodHost,
+    keyring: &KeyAccess,
+    monitor: &Arc<Monitor>,
+    pings: &Arc<Pings>,
+    credential: &Credential,
+) -> ApiServer {
     let PodHost { cluster, objects, images, runtime, fabric, addresses, lifecycle, .. } = host;
     let access = PodAccess { cluster: cluster.clone(), objects: objects.clone(), runtime: runtime.clone() };
     let builder = Builder {
@@ -187,6 +199,7 @@ fn api_server(host: &PodHost, keyring: &KeyAccess, monitor: &Arc<Monitor>, pings
         fabric: fabric.clone(),
         drills: Arc::new(Drills::new(cluster.clone(), runtime.clone(), pings.clone())),
         passwords: Arc::default(),
+        credential: credential.clone(),
         authorizer: Authorizer::new(cluster.store.clone()),
         tokens: Tokens::new(cluster.store.clone()),
         audit: AuditLog::open(&cluster.config.data.join("audit")),

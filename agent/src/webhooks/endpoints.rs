@@ -56,27 +56,36 @@ impl Place {
             Place::Service { namespace, name, port } => (namespace, name, *port),
         };
         let id = format!("{namespace}/{name}");
-        let service = view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
+        let service =
+            view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
         let service = service.ok_or_else(|| Unreachable::NoService(id.clone()))?;
         let spec = Service::of(&service).spec();
         if spec.type_() == ServiceType::ExternalName {
             return Ok(vec![(spec.external_name().into(), port)]);
         }
         let mut ports = spec.ports().filter(|one| one.protocol().or(Protocol::TCP) == Protocol::TCP);
-        let port_name = ports.find(|one| one.port() == i64::from(port)).ok_or_else(|| Unreachable::NoPort(id.clone(), port))?.name();
+        let port_name = ports
+            .find(|one| one.port() == i64::from(port))
+            .ok_or_else(|| Unreachable::NoPort(id.clone(), port))?
+            .name();
         let prefix = keys::prefix(EndpointSlice::KIND, Some(namespace));
         let entries = view.prefix(prefix.as_bytes(), None);
-        let entries = entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|text| text.contains(name.as_str())));
+        let entries = entries
+            .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|text| text.contains(name.as_str())));
         let mut addresses = Vec::new();
         for object in entries.filter_map(shared_object) {
             let slice = EndpointSlice::of(&object);
-            let is_own = object.label("kubernetes.io/service-name") == Some(name) && slice.address_type() != AddressType::FQDN;
+            let is_own = object.label("kubernetes.io/service-name") == Some(name)
+                && slice.address_type() != AddressType::FQDN;
             let target = slice.ports().find(|one| is_own && one.name().unwrap_or("") == port_name);
             let Some(target) = target.and_then(|one| u16::try_from(one.port()?).ok()) else { continue };
             let ready = slice.endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
-            addresses.extend(ready.filter_map(|endpoint| Some((endpoint.addresses().next()?.to_string(), target))));
+            addresses.extend(
+                ready.filter_map(|endpoint| Some((endpoint.addresses().next()?.to_string(), target))),
+            );
         }
-        let first = clock::random_u64().checked_rem(addresses.len() as u64).ok_or(Unreachable::NoEndpoints(id))?;
+        let first =
+            clock::random_u64().checked_rem(addresses.len() as u64).ok_or(Unreachable::NoEndpoints(id))?;
         addresses.rotate_left(first as usize);
         Ok(addresses)
     }

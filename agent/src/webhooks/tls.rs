@@ -35,7 +35,8 @@ impl Trust {
     }
 
     fn certificates(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
-        static SYSTEM: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
+        static SYSTEM: LazyLock<Vec<CertificateDer<'static>>> =
+            LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
         let encoded = match self {
             Trust::Any => return Ok(None),
             Trust::System => return Ok(Some(SYSTEM.clone())),
@@ -43,16 +44,27 @@ impl Trust {
         };
         let pem = STANDARD.decode(encoded).unwrap_or_default();
         let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
-        if certificates.is_empty() { Err("the caBundle has no PEM certificate".into()) } else { Ok(Some(certificates)) }
+        if certificates.is_empty() {
+            Err("the caBundle has no PEM certificate".into())
+        } else {
+            Ok(Some(certificates))
+        }
     }
 }
 
 pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpStream>, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("TLS with {} failed: {error}", peer.place.authority());
+    let failed =
+        |error: &dyn std::fmt::Display| format!("TLS with {} failed: {error}", peer.place.authority());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Verifier { trusted: peer.trust.certificates()?, algorithms: provider.signature_verification_algorithms };
+    let verifier = Verifier {
+        trusted: peer.trust.certificates()?,
+        algorithms: provider.signature_verification_algorithms,
+    };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| failed(&error))?.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = builder
+        .map_err(|error| failed(&error))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let config = match &peer.credential {
         Some(credential) => builder.with_client_cert_resolver(Arc::new(credential.clone())),
         None => builder.with_no_client_auth(),
@@ -89,7 +101,13 @@ impl ServerCertVerifier for Verifier {
         } else {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(trusted.iter().cloned());
-            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)?;
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &roots,
+                intermediates,
+                now,
+                self.algorithms.all,
+            )?;
         }
         verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
     }
@@ -132,9 +150,15 @@ mod tests {
             let trusted = Trust::of(&STANDARD.encode(bundle.pem())).certificates().unwrap();
             let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
             let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
-            Verifier { trusted, algorithms }.verify_server_cert(own.der(), &[], &name.try_into().unwrap(), &[], now).is_ok()
+            Verifier { trusted, algorithms }
+                .verify_server_cert(own.der(), &[], &name.try_into().unwrap(), &[], now)
+                .is_ok()
         };
         assert!(accepts(&own, "a.b.svc", 1 << 31));
-        assert!(!accepts(&own, "c.b.svc", 1 << 31) && !accepts(&other, "a.b.svc", 1 << 31) && !accepts(&own, "a.b.svc", 0));
+        assert!(
+            !accepts(&own, "c.b.svc", 1 << 31)
+                && !accepts(&other, "a.b.svc", 1 << 31)
+                && !accepts(&own, "a.b.svc", 0)
+        );
     }
 }

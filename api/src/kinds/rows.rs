@@ -1,6 +1,7 @@
 //! The rows of the table of kinds, by API group, core group first.
 
 mod admission;
+mod definitions;
 mod metrics;
 mod reviews;
 mod skein;
@@ -45,7 +46,7 @@ pub static OLDER: [Kind; 1] = [Kind {
 }];
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 44] = [
+pub static KINDS: [Kind; 45] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -519,6 +520,7 @@ pub static KINDS: [Kind; 44] = [
     admission::MUTATING_WEBHOOKS,
     admission::VALIDATING_WEBHOOKS,
     admission::API_SERVICE,
+    definitions::DEFINITION,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,
     skein::IMAGE,

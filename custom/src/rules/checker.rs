@@ -28,6 +28,12 @@ pub fn check(
     Ok(cost)
 }
 
+/// Checks a condition whose variables have no schema.
+pub fn check_untyped(program: &Program, variables: usize) -> Result<(), String> {
+    let mut checker = Checker { variables: vec![Ty::DYN; variables], sizes: &Sizes::default() };
+    checker.condition(&program.root).map(drop)
+}
+
 type Checked<'a> = Result<(Ty<'a>, u64), String>;
 
 struct Checker<'a, 'b> {

@@ -27,6 +27,12 @@ pub fn evaluate<'a>(program: &'a Program, bindings: Bindings<'a>, meter: &Meter)
     Evaluator { variables: vec![bind(bindings.new)?, old], meter }.eval(&program.root)
 }
 
+/// Evaluates a program whose variables have no schema.
+pub fn evaluate_untyped<'a>(program: &'a Program, variables: &[&'a Value], meter: &Meter) -> Evaluated<'a> {
+    let variables = variables.iter().map(|value| Val::from_json(value, Node::any(), meter));
+    Evaluator { variables: variables.collect::<Result<_, _>>()?, meter }.eval(&program.root)
+}
+
 struct Evaluator<'a, 'm> {
     variables: Vec<Val<'a>>,
     meter: &'m Meter,

@@ -9,7 +9,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("store", &["store", "cluster", "events"]),
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
     ("access", &["access"]),
-    ("objects", &["objects", "controllers"]),
+    ("objects", &["webhooks", "objects", "controllers"]),
     ("node", &["node", "doctor", "monitor", "drills"]),
     ("server", &["server"]),
     ("start", &["start", "fuzzing"]),

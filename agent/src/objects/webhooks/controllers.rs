@@ -1,10 +1,10 @@
 //! Sends the objects that controllers create to the webhooks. `control` checks the result against Pod Security,
 //! LimitRanges and quotas in the step that stores it.
 
+use api::Object;
 use api::errors::ApiError;
 use api::typed::Pod;
 use api::webhooks::Operation;
-use api::Object;
 use control::admission::Request;
 use raft_store::View;
 
@@ -18,7 +18,8 @@ impl Objects {
     pub async fn admit_for_controller(&self, request: Request) -> Result<Object, String> {
         let Request { owner, kind, object: original, .. } = request;
         let (model, view, user) = (Model::builtin(kind), self.store.view(), user_of(owner.kind));
-        let admission = self.admission(&model, Operation::Create, original.namespace(), WriteOptions::default());
+        let admission =
+            self.admission(&model, Operation::Create, original.namespace(), WriteOptions::default());
         let (admission, mut new) = (Admission { user: Some(&user), ..admission }, original.clone());
         let admitted = async {
             admission.mutate(&view, None, &mut new).await?;
@@ -54,7 +55,15 @@ fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiEr
         return Err(ApiError::Forbidden(why.into()));
     }
     let metadata = new.metadata_mut();
-    for field in ["uid", "creationTimestamp", "generation", "resourceVersion", "deletionTimestamp", "deletionGracePeriodSeconds", "managedFields"] {
+    for field in [
+        "uid",
+        "creationTimestamp",
+        "generation",
+        "resourceVersion",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "managedFields",
+    ] {
         metadata.remove(field);
         metadata.extend(original.0["metadata"].get(field).map(|value| (field.into(), value.clone())));
     }

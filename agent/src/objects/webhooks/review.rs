@@ -48,7 +48,13 @@ pub struct Review {
 
 impl Review {
     /// `objects` are the new and the old one, in the version of `kind`.
-    pub fn new(admission: &Admission<'_>, webhook: Webhook<'_>, kind: &'static Kind, name: &str, objects: [Value; 2]) -> Review {
+    pub fn new(
+        admission: &Admission<'_>,
+        webhook: Webhook<'_>,
+        kind: &'static Kind,
+        name: &str,
+        objects: [Value; 2],
+    ) -> Review {
         let [object, old] = objects;
         let kind_of = |kind: &Kind| match admission.payload {
             Payload::Whole => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
@@ -58,7 +64,8 @@ impl Review {
                 json!({"group": group, "version": version, "kind": object["kind"]})
             }
         };
-        let resource_of = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
+        let resource_of =
+            |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
         let mut request = json!({
             "uid": clock::uuid(), "operation": admission.operation.as_str(), "dryRun": admission.dry_run,
             "kind": kind_of(kind), "resource": resource_of(kind),
@@ -68,7 +75,12 @@ impl Review {
         let subresource = admission.subresource.as_str();
         // A Namespace counts as being in itself.
         let namespace = if kind == api::typed::Namespace::KIND { name } else { admission.namespace };
-        for (field, value) in [("name", name), ("namespace", namespace), ("subResource", subresource), ("requestSubResource", subresource)] {
+        for (field, value) in [
+            ("name", name),
+            ("namespace", namespace),
+            ("subResource", subresource),
+            ("requestSubResource", subresource),
+        ] {
             if !value.is_empty() {
                 request[field] = value.into();
             }
@@ -95,13 +107,18 @@ impl Review {
             return Err("the AdmissionReview has no response".into());
         }
         if is_strict && ["apiVersion", "kind"].iter().any(|field| review[field] != self.body[field]) {
-            return Err("the response must have apiVersion admission.k8s.io/v1 and kind AdmissionReview".into());
+            return Err(
+                "the response must have apiVersion admission.k8s.io/v1 and kind AdmissionReview".into()
+            );
         }
         let response = review["response"].take();
         if is_strict && response["uid"] != self.request()["uid"] {
             return Err("response.uid is not that of the request".into());
         }
-        if is_strict && response["patch"].as_str().is_some_and(|patch| !patch.is_empty()) && response["patchType"] != "JSONPatch" {
+        if is_strict
+            && response["patch"].as_str().is_some_and(|patch| !patch.is_empty())
+            && response["patchType"] != "JSONPatch"
+        {
             return Err("a response with a patch must have patchType JSONPatch".into());
         }
         self.response = response;
@@ -123,7 +140,9 @@ impl Review {
             return Ok(());
         }
         let status = &self.response["status"];
-        let text = |field: &str| -> String { status[field].as_str().unwrap_or("").chars().take(MAX_MESSAGE_CHARS).collect() };
+        let text = |field: &str| -> String {
+            status[field].as_str().unwrap_or("").chars().take(MAX_MESSAGE_CHARS).collect()
+        };
         let why = [text("message"), text("reason")].into_iter().find(|text| !text.is_empty());
         let why = why.map_or_else(|| " without explanation".into(), |why| format!(": {why}"));
         let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
@@ -138,7 +157,9 @@ impl Review {
     /// The object after the response's patch; `None` if there is nothing to change.
     pub fn patched(&self, webhook: Webhook<'_>) -> Result<Option<Object>, ApiError> {
         let invalid = |error: &dyn std::fmt::Display| internal(webhook, &format!("invalid patch: {error}"));
-        let bytes = STANDARD.decode(self.response["patch"].as_str().unwrap_or("")).map_err(|error| invalid(&error))?;
+        let bytes = STANDARD
+            .decode(self.response["patch"].as_str().unwrap_or(""))
+            .map_err(|error| invalid(&error))?;
         let operations: Value = match bytes.is_empty() {
             true => Value::Null,
             false => serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?,
@@ -147,7 +168,8 @@ impl Review {
             return Ok(None);
         }
         let mut object = self.request()["object"].clone();
-        patch::apply(self.kind, "", PatchFormat::Json, &operations, &mut object).map_err(|error| invalid(&error))?;
+        patch::apply(self.kind, "", PatchFormat::Json, &operations, &mut object)
+            .map_err(|error| invalid(&error))?;
         Ok((object != self.request()["object"]).then_some(Object(object)))
     }
 }

@@ -22,7 +22,11 @@ impl Objects {
 }
 
 impl Admission<'_> {
-    pub(super) async fn in_version(&self, version: &'static Kind, object: Option<&Object>) -> Result<Value, ApiError> {
+    pub(super) async fn in_version(
+        &self,
+        version: &'static Kind,
+        object: Option<&Object>,
+    ) -> Result<Value, ApiError> {
         let Some(object) = object.cloned() else { return Ok(Value::Null) };
         Ok(match () {
             () if self.payload != Payload::Whole || version == self.model.kind => object.0,
@@ -32,14 +36,20 @@ impl Admission<'_> {
     }
 
     /// Decodes what a webhook made of `current`.
-    pub(super) async fn accept(&self, version: &'static Kind, patched: Object, current: &Object) -> Result<Object, ApiError> {
+    pub(super) async fn accept(
+        &self,
+        version: &'static Kind,
+        patched: Object,
+        current: &Object,
+    ) -> Result<Object, ApiError> {
         let value = match () {
             () if self.payload != Payload::Whole => return Ok(patched),
             () if version == self.model.kind => patched.0,
             () if version.is_custom() => self.model.present(patched).await?.0,
             () => older::renewed(version, patched.0, Some(&current.0))?,
         };
-        let (mut object, _) = self.model.decode(Document { value, repeated: Vec::new() }, FieldValidation::Ignore)?;
+        let (mut object, _) =
+            self.model.decode(Document { value, repeated: Vec::new() }, FieldValidation::Ignore)?;
         self.model.default(&mut object);
         Ok(object)
     }

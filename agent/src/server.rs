@@ -2,9 +2,11 @@
 //!
 //! Authenticates, authorizes, audits and routes each request. Object semantics are in [`crate::objects`].
 
+pub(crate) mod aggregation;
 pub(crate) mod audit;
 mod authentication;
 pub(crate) mod certificates;
+mod connect;
 mod conversion;
 mod discovery;
 mod eviction;
@@ -70,6 +72,7 @@ pub(crate) struct ApiServer {
     pub monitor: Arc<crate::monitor::Monitor>,
     pub drills: Arc<crate::drills::Drills>,
     pub passwords: Arc<Passwords>,
+    pub credential: crate::identity::credential::Credential,
     pub authorizer: Authorizer,
     pub tokens: Tokens,
     pub audit: AuditLog,
@@ -99,7 +102,12 @@ pub(crate) async fn answer(
     let reply = match admit(&server, user, &asked, wanted, &mut request, &mut entry).await {
         Ok((caller, wanted)) => {
             let reply = route(&server, &caller, wanted, request).await;
-            reply.map(|answer| http::with_warnings(answer, &caller.notes().warnings))
+            let warnings = std::mem::take(&mut caller.notes().warnings);
+            match reply {
+                Err(denial @ ApiError::Webhook { .. }) => Ok(http::status(&denial)),
+                reply => reply,
+            }
+            .map(|answer| http::with_warnings(answer, &warnings))
         }
         Err(error) => http::refuse(request, error).await,
     };
@@ -207,8 +215,14 @@ pub(crate) async fn serve_store_stream<S>(
 
 async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request: Request<Incoming>) -> Reply {
     let (accept, objects) = (http::Accept::of(&request), &server.objects.on_behalf_of(caller));
-    if server.lifecycle.is_removed() && matches!(wanted, Route::Resource(_)) {
+    if server.lifecycle.is_removed() && matches!(wanted, Route::Resource(_) | Route::Aggregated(_)) {
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
+    }
+    if let Route::Resource(resource) = &wanted {
+        caller.notes().resource = Some((resource.kind, resource.subresource.clone().unwrap_or_default()));
+        if let Err(error) = connect::admit(objects, resource, request.uri()).await {
+            return http::refuse(request, error).await;
+        }
     }
     match wanted {
         Route::Version => Ok(http::json(200, &api::discovery::version())),
@@ -217,7 +231,10 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         | Route::Group(_)
         | Route::GroupVersion(..)
         | Route::OpenApiIndex
-        | Route::OpenApi(_) => discovery::answer(objects, wanted, accept).await,
+        | Route::OpenApi(_) => discovery::answer(objects, &server.credential, wanted, accept).await,
+        Route::Aggregated(remote) => {
+            aggregation::answer(objects, &server.credential, &caller.user, &remote, request).await
+        }
         Route::OpenApiV2 if accept.openapi_protobuf => Ok(http::openapi_v2(openapi::V2_PROTOBUF)),
         Route::OpenApiV2 => Ok(http::json(200, &openapi::v2())),
         Route::Issuer => Ok(tokens::issuer()),
@@ -232,7 +249,7 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         Route::Metrics(resource) => metrics::answer(&server.monitor, objects, resource, request).await,
         Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
-            (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, &request).await,
+            (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, request).await,
             (Method::GET | Method::POST, Some("exec" | "attach")) => {
                 pod_streams::exec_or_attach(&server.access, &resource, request).await
             }

@@ -114,6 +114,9 @@ fn subresource_kind(row: &Kind, subresource: &str) -> (&'static str, &'static st
         "eviction" => ("policy", "v1", "Eviction"),
         "exec" => ("", "v1", "PodExecOptions"),
         "portforward" => ("", "v1", "PodPortForwardOptions"),
+        "proxy" if row.plural == "nodes" => ("", "v1", "NodeProxyOptions"),
+        "proxy" if row.plural == "pods" => ("", "v1", "PodProxyOptions"),
+        "proxy" => ("", "v1", "ServiceProxyOptions"),
         "token" => ("authentication.k8s.io", "v1", "TokenRequest"),
         _ => (row.group, row.version, row.kind),
     }
@@ -219,7 +222,7 @@ mod tests {
             ("", "pods", "log", "get", true),
             ("", "pods", "log", "create", false),
             ("*", "*", "*", "*", true),
-            ("", "podtemplates", "", "get", false),
+            ("", "componentstatuses", "", "get", false),
             ("authentication.k8s.io", "selfsubjectreviews", "", "list", false),
         ] {
             assert_eq!(is_served(group, resource, below, verb), served, "{verb} {resource}.{group}/{below}");

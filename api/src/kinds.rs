@@ -102,7 +102,7 @@ impl Kind {
 
     /// The storage version, if this is an older one.
     pub fn newer(&self) -> Option<&'static Kind> {
-        Registry::builtin().get(self.id()).filter(|row| row.version != self.version && !self.is_custom())
+        Registry::builtin().get(crate::older::stored_id(self)).filter(|row| *row != self && !self.is_custom())
     }
 
     /// Resolves a plural, singular or short name, optionally with its group (`deployments.apps`).

@@ -79,6 +79,8 @@ fn read_message(
                 ("openAPIV3Schema", _) => json_schema::read(Form::Schema, part, None)?,
                 // An empty message that turns on a custom kind's subresource.
                 ("status", Shape::Any) => Map::new().into(),
+                // The schema does not describe the content of unsupported volume types.
+                (_, Shape::Any) if field.idle.is_some() => Map::new().into(),
                 _ => read(&field.shape, part, into.remove(&field.name))?,
             };
             if found.zero_counts || says_something(field, &value) {

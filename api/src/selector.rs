@@ -4,14 +4,32 @@ use serde_json::{Map, Value};
 
 use crate::kinds::Kind;
 use crate::object::Object;
+use crate::older::event;
+use crate::typed::{Event, ReplicationController, Workload};
 
 /// One requirement of a label selector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Requirement {
-    In { key: String, values: Vec<String> },
-    NotIn { key: String, values: Vec<String> },
-    Exists { key: String },
-    Absent { key: String },
+    In {
+        key: String,
+        values: Vec<String>,
+    },
+    NotIn {
+        key: String,
+        values: Vec<String>,
+    },
+    Exists {
+        key: String,
+    },
+    Absent {
+        key: String,
+    },
+    /// The label is an integer that compares with `bound` in this way.
+    Compare {
+        key: String,
+        order: std::cmp::Ordering,
+        bound: i64,
+    },
 }
 
 /// All requirements must hold.
@@ -24,7 +42,7 @@ pub struct LabelSelector(pub Vec<Requirement>);
 pub struct SelectorError(pub String);
 
 impl LabelSelector {
-    /// Parses `a=b,c!=d,e in (x,y),f notin (z),g,!h`.
+    /// Parses `a=b,c!=d,e in (x,y),f notin (z),g,!h,i>1`.
     pub fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
         split_outside_brackets(text)
             .into_iter()
@@ -54,6 +72,15 @@ impl LabelSelector {
         Ok(LabelSelector(requirements))
     }
 
+    /// The selector of a workload. That of a ReplicationController is a plain map.
+    pub fn of_workload(workload: &Object) -> Result<LabelSelector, SelectorError> {
+        let selector = Workload::of(workload).spec().selector().json();
+        match (workload.api_version(), workload.kind() == ReplicationController::KIND.kind) {
+            ("v1", true) => Ok(LabelSelector(equalities(selector.as_object()))),
+            _ => LabelSelector::from_object(selector),
+        }
+    }
+
     /// The pods that a PodDisruptionBudget is about: none without a selector, all of its namespace with an empty one.
     pub fn of_budget(budget: &Object) -> Option<LabelSelector> {
         budget.0.pointer("/spec/selector").and_then(|selector| LabelSelector::from_object(selector).ok())
@@ -75,6 +102,9 @@ impl LabelSelector {
             }
             Requirement::Exists { key } => value(key).is_some(),
             Requirement::Absent { key } => value(key).is_none(),
+            Requirement::Compare { key, order, bound } => value(key)
+                .and_then(|found| found.parse::<i64>().ok())
+                .is_some_and(|found| found.cmp(bound) == *order),
         })
     }
 
@@ -95,6 +125,9 @@ impl std::fmt::Display for LabelSelector {
                 Requirement::NotIn { key, values } => format!("{key} notin ({})", values.join(",")),
                 Requirement::Exists { key } => key.clone(),
                 Requirement::Absent { key } => format!("!{key}"),
+                Requirement::Compare { key, order, bound } => {
+                    format!("{key}{}{bound}", if order.is_lt() { '<' } else { '>' })
+                }
             })
             .collect();
         f.write_str(&parts.join(","))
@@ -146,6 +179,12 @@ fn parse_requirement(part: &str) -> Result<Requirement, SelectorError> {
         let value = value.strip_prefix('=').unwrap_or(value).trim();
         return Ok(Requirement::In { key: label_key(key)?, values: vec![value.to_string()] });
     }
+    if let Some((key, bound)) = part.split_once(['<', '>']) {
+        let order = if part.contains('<') { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater };
+        let bound =
+            bound.trim().parse().map_err(|_| SelectorError(format!("\"{bound}\" is not an integer")))?;
+        return Ok(Requirement::Compare { key: label_key(key)?, order, bound });
+    }
     match part.strip_prefix('!') {
         Some(key) => Ok(Requirement::Absent { key: label_key(key)? }),
         None => Ok(Requirement::Exists { key: label_key(part)? }),
@@ -168,6 +207,9 @@ fn bracketed(text: &str) -> Result<Vec<String>, SelectorError> {
     Ok(inner.split(',').map(|value| value.trim().to_string()).collect())
 }
 
+/// An Event without one is selected by its `reportingComponent`.
+const EVENT_SOURCE: &str = "/source/component";
+
 /// A field selector: `spec.nodeName=a,status.phase!=Running`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSelector(Vec<FieldTerm>);
@@ -189,6 +231,7 @@ impl FieldSelector {
     pub fn matches(&self, object: &Object) -> bool {
         self.0.iter().all(|term| {
             let found = match object.0.pointer(&term.pointer) {
+                None if term.pointer == EVENT_SOURCE => object.text("/reportingComponent").to_string(),
                 Some(Value::String(text)) => text.clone(),
                 Some(Value::Null) | None => String::new(),
                 Some(other) => other.to_string(),
@@ -225,9 +268,21 @@ fn parse_term(kind: &Kind, part: &str) -> Result<FieldTerm, SelectorError> {
             names.join(", ")
         )));
     }
-    // The only field that selectors call by another name than documents do.
-    let field = if field == "status.successful" { "status.succeeded" } else { field };
-    Ok(FieldTerm { pointer: format!("/{}", field.replace('.', "/")), value: value.to_string(), equal })
+    let pointer = format!("/{}", stored_name(kind, field).replace('.', "/"));
+    Ok(FieldTerm { pointer, value: value.to_string(), equal })
+}
+
+/// The path in a stored object, for the fields that selectors call by another name.
+fn stored_name(kind: &Kind, field: &str) -> String {
+    match (kind.id(), field) {
+        (crate::typed::Job::ID, "status.successful") => "status.succeeded".into(),
+        (Event::ID, "source") => "source.component".into(),
+        (event::ID, _) => {
+            let renamed = event::RENAMED.iter().find(|(_, name)| field.starts_with(name));
+            renamed.map_or(field.into(), |(stored, name)| field.replacen(name, stored, 1))
+        }
+        _ => field.into(),
+    }
 }
 
 #[cfg(test)]

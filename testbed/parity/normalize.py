@@ -59,6 +59,9 @@ class Normalizer:
         version = get(value, "metadata.resourceVersion")
         if ("items" in value or "rows" in value) and isinstance(version, str) and version.isdigit():
             fields = assign(value, "metadata.resourceVersion", "<version>")
+        # Other cases define groups of their own at any moment.
+        if value.get("kind") == "APIGroupList" and isinstance(groups := value.get("groups"), list):
+            fields = assign(value, "groups", [group for group in groups if not str(get(group, "name")).startswith("parity-")])
         assert isinstance(fields, dict)
         result: Json = {key: self._value(f"{path}.{key}", fields[key]) for key in sorted(fields)}
         prefix, name = value.get("generateName"), value.get("name")

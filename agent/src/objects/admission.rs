@@ -30,6 +30,8 @@ pub fn prepare_create(kind: &Kind, namespace: &str, object: &mut Object, now: Ti
     metadata.insert("creationTimestamp".into(), json!(duration::rfc3339(now)));
     if kind.namespaced {
         metadata.insert("namespace".into(), json!(namespace));
+    } else {
+        metadata.remove("namespace");
     }
     if counts_generation {
         metadata.insert("generation".into(), json!(1));
@@ -52,6 +54,7 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
                 kept.0.as_object_mut().map(|map| map.remove("status"));
             }
         }
+        super::rules::take_annotations(kind, old, new, &mut kept);
         *new = kept;
         if kind.is_custom() {
             model.default(new);
@@ -62,7 +65,10 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
         let added = new.0["spec"]["ephemeralContainers"].take();
         *new = old.clone();
         new.0["spec"]["ephemeralContainers"] = added;
-        model.default(new);
+        model.default_update(old, new);
+        if old.0["spec"] != new.0["spec"] {
+            new.set(&["metadata", "generation"], json!(old.generation() + 1));
+        }
         return;
     }
     if kind.has_status() {
@@ -91,7 +97,7 @@ pub fn prepare_update(model: &Model, part: Part, old: &Object, new: &mut Object)
     new.metadata_mut().remove("managedFields");
     (Rules::of(kind).preserve)(old, new);
     // Omitting a field that has a default is not a change.
-    model.default(new);
+    model.default_update(old, new);
     if kind.counts_generation && model.is_new_generation(old, new) {
         new.set(&["metadata", "generation"], json!(old.generation() + 1));
     }

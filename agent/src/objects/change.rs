@@ -3,6 +3,7 @@
 use api::document::Document;
 use api::errors::ApiError;
 use api::patch::PatchFormat;
+use api::webhooks::Operation;
 use api::{Object, idle, patch};
 
 use super::guards::Write;
@@ -43,7 +44,7 @@ impl Objects {
         let mut warnings = Vec::new();
         let object = self
             .change(target, options, |current| {
-                let mut document = Document { value: current.0.clone(), repeated: patch.repeated.clone() };
+                let mut document = patch.with_value(current.0.clone());
                 patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
                 let (object, found) = model.decode(document, options.field_validation)?;
                 warnings = found;
@@ -67,7 +68,8 @@ impl Objects {
     ) -> Result<Object, ApiError> {
         let (model, rules) = (self.model(target.kind).await?, Rules::of(target.kind));
         let opener = self.opener(target.kind).await?;
-        for attempt in 0..MAX_ATTEMPTS {
+        let hooks = self.admission(&model, Operation::Update, target.namespace, options);
+        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             let view =
                 if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
             let Some(entry) = view.get(target.key().as_bytes()) else {
@@ -103,6 +105,7 @@ impl Objects {
                 return Err(target.conflict_because(&why));
             }
             let mut new = requested;
+            hooks.mutate(&view, Some(&old), &mut new).await?;
             admission::prepare_update(&model, options.part, &old, &mut new);
             let allocated = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
             let write =
@@ -110,7 +113,7 @@ impl Objects {
             let admitted = async {
                 let extra = allocated?;
                 model.validate(Some(&old), &new, options.part).await?;
-                self.guard(write, extra).await
+                self.check(&hooks, write, extra).await
             };
             let extra = match admitted.await {
                 Err(_) if attempt == 0 => continue,
@@ -138,7 +141,7 @@ impl Objects {
             } else {
                 plan.put(&target.key(), opener.seal(&stored))
             };
-            match self.store.transact(plan.build(), None).await {
+            match hooks.commit((&view, attempt), plan, Some(&old), Some(&new)).await? {
                 Ok(revision) => return Ok(new.with_resource_version(revision.0)),
                 Err(TransactError::CompareFailed { .. }) => {}
                 Err(error) => return Err(write_error(error)),

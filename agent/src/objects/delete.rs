@@ -3,12 +3,13 @@
 
 use api::errors::{ApiError, deleted_status};
 use api::kinds::Kind;
+use api::webhooks::Operation;
 use api::{Object, duration};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::rules::Rules;
-use super::{Freshness, MAX_ATTEMPTS, Objects, Target, budget, write_error};
+use super::{Freshness, MAX_ATTEMPTS, Objects, Target, WriteOptions, budget, write_error};
 use crate::clock;
 use crate::store::{TransactError, TransactionBuilder, decode_object};
 
@@ -31,7 +32,11 @@ impl DeleteOptions {
         let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).map(String::from);
         DeleteOptions {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
-            propagation: text("/propagationPolicy"),
+            propagation: text("/propagationPolicy").or_else(|| {
+                body["orphanDependents"]
+                    .as_bool()
+                    .map(|orphans| if orphans { "Orphan" } else { "Background" }.into())
+            }),
             uid: text("/preconditions/uid"),
             resource_version: text("/preconditions/resourceVersion"),
             dry_run: body["dryRun"].as_array().is_some_and(|list| !list.is_empty()),
@@ -52,7 +57,11 @@ pub enum Verdict {
 /// Decides how to delete one object.
 pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timestamp) -> Verdict {
     let mut kept = object.clone();
-    let finalizer = match options.propagation.as_deref() {
+    let finalizer = match options
+        .propagation
+        .as_deref()
+        .or((!object.is_deleting()).then_some(Rules::of(kind).propagation))
+    {
         Some("Foreground") => Some("foregroundDeletion"),
         Some("Orphan") => Some("orphan"),
         _ => None,
@@ -92,7 +101,12 @@ impl Objects {
     /// Deletes one object. Returns the `Status` of a completed deletion, or the terminating object.
     pub async fn delete(&self, target: Target<'_>, options: &DeleteOptions) -> Result<Value, ApiError> {
         check_deletable(target)?;
-        for attempt in 0..MAX_ATTEMPTS {
+        let (model, write) = (
+            self.model(target.kind).await?,
+            WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() },
+        );
+        let hooks = self.admission(&model, Operation::Delete, target.namespace, write);
+        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             let view =
                 if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
             let Some(entry) = view.get(target.key().as_bytes()) else {
@@ -107,6 +121,10 @@ impl Objects {
             {
                 Err(_) if attempt == 0 => continue,
                 met => met?,
+            }
+            // Webhooks have seen an eviction as the creation of a subresource.
+            if !options.evicts {
+                hooks.check_deletion(&view, &object).await?;
             }
             let spent = if options.evicts { budget::spend(&view, &object) } else { Ok(None) };
             let spent = match spent {
@@ -129,7 +147,7 @@ impl Objects {
                 Verdict::Remove => (release(target, &object, plan), None),
                 Verdict::Keep(kept) => (plan.put(&target.key(), kept.to_vec()), Some(kept)),
             };
-            match self.store.transact(plan.build(), None).await {
+            match hooks.commit((&view, attempt), plan, Some(&object), None).await? {
                 Ok(revision) => {
                     let Some(kept) = answer else { return Ok(done) };
                     return Ok(self.decrypted(target, kept.with_resource_version(revision.0)).await?.0);

@@ -17,6 +17,7 @@ use api::typed::{PodTemplateSpec, Service};
 use api::{Object, keys};
 use raft_store::View;
 
+use super::webhooks::Admission;
 use super::{Objects, Part, namespace};
 use crate::access::{Attributes, Caller, escalation, policy};
 use crate::store::{TransactionBuilder, shared_object};
@@ -50,9 +51,20 @@ impl<'a> Write<'a> {
 }
 
 impl Objects {
+    /// Everything that judges a valid object: the guards, then LimitRanges and webhooks.
+    pub(super) async fn check(
+        &self,
+        admission: &Admission<'_>,
+        write: Write<'_>,
+        plan: TransactionBuilder,
+    ) -> Result<TransactionBuilder, ApiError> {
+        let plan = self.guard(write, plan).await?;
+        admission.validate(write.view, write.old, write.new).await.map(|()| plan)
+    }
+
     /// Decides whether the caller may make this write, and adds what the decision rests on to its transaction. The
     /// agent's own writes have no caller.
-    pub(super) async fn guard(
+    async fn guard(
         &self,
         write: Write<'_>,
         mut plan: TransactionBuilder,

@@ -58,15 +58,12 @@ fn turn_of(namespace: &str) -> &'static Mutex<()> {
     &TURNS[hasher.finish() as usize % TURNS.len()]
 }
 
-impl Objects {
-    /// For a dry run: fails if the write would exceed a quota.
-    pub(super) async fn check_quotas(&self, write: Transition<'_>) -> Result<(), ApiError> {
-        if charges(&self.store.view(), write).is_ok() {
-            return Ok(());
-        }
-        charges(&self.view(Freshness::Linearizable).await?, write).map(drop)
-    }
+/// Fails if the write would exceed a quota.
+pub fn check(view: &View, write: Transition<'_>) -> Result<(), ApiError> {
+    charges(view, write).map(drop)
+}
 
+impl Objects {
     /// Proposes a transaction together with its charges. Conflicts over a quota are resolved here, so that they do
     /// not repeat the rest of admission.
     pub(crate) async fn transact_charged(

@@ -17,7 +17,7 @@ use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, limit_range};
 use control::quota::Transition;
 use raft_store::{Revision, View, version};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::guards::{self, pod_security::warn};
 use super::model::Model;
@@ -101,14 +101,14 @@ impl Admission<'_> {
     }
 
     /// Whether the rules of any webhook match.
-    pub fn is_watched(&self, view: &View) -> bool {
+    fn is_watched(&self, view: &View) -> bool {
         webhooks::KINDS.iter().any(|kind| !self.configurations(view, kind).is_empty())
     }
 
     /// The number of a write's first attempt. Attempt 0 rests on this node's state and is repeated if it fails. It is
-    /// skipped if that would call a webhook twice.
+    /// skipped if that would call a webhook twice, and for a dry run, which no transaction checks.
     pub async fn first_attempt(&self) -> Result<usize, ApiError> {
-        if !self.is_watched(&self.objects.store.view()) {
+        if !self.dry_run && !self.is_watched(&self.objects.store.view()) {
             return Ok(0);
         }
         self.objects.view(Freshness::Linearizable).await.map(|_| 1)
@@ -145,14 +145,30 @@ impl Admission<'_> {
             return Err(ApiError::Denied { resource: kind.resource(), name: new.name().into(), why });
         }
         if self.payload == Payload::Whole {
-            return self.run_validating(view, new.name(), old, Some(new)).await;
+            self.run_validating(view, new.name(), old, Some(new)).await?;
+        } else {
+            let old = old.map(|old| self.scale_of(old));
+            self.run_validating(view, new.name(), old.as_ref(), Some(&self.scale_of(new))).await?;
         }
-        let old = old.map(|old| self.scale_of(old));
-        self.run_validating(view, new.name(), old.as_ref(), Some(&self.scale_of(new))).await
+        // Any other write is charged when it is committed.
+        if self.dry_run {
+            super::quota::check(view, Transition { kind, old, new: Some(new) })
+        } else {
+            Ok(())
+        }
     }
 
     /// Asks both kinds of webhooks whether an object may be deleted.
-    pub async fn check_deletion(&self, view: &View, old: &Object) -> Result<(), ApiError> {
+    pub async fn check_deletion(&self, view: &View, stored: &Object) -> Result<(), ApiError> {
+        if !self.is_watched(view) {
+            return Ok(());
+        }
+        let old = self.objects.opener(self.model.kind).await?.open(stored.clone());
+        // A Secret that cannot be decrypted must stay deletable.
+        let old = &self
+            .model
+            .present(old.unwrap_or_else(|_| Object(json!({"metadata": stored.meta().json()}))))
+            .await?;
         let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
         self.run_mutating(view, &configurations, old.name(), Some(old), None).await?;
         self.run_validating(view, old.name(), Some(old), None).await
@@ -172,8 +188,10 @@ impl Admission<'_> {
         &self,
         (view, attempt): (&View, usize),
         mut plan: TransactionBuilder,
-        write: Transition<'_>,
+        old: Option<&Object>,
+        new: Option<&Object>,
     ) -> Result<Result<Revision, TransactError>, ApiError> {
+        let write = Transition { kind: self.model.kind, old, new };
         if view.version() >= version::EXTENSIONS {
             // Later attempts have read the newest state since the request began.
             if attempt == 0 {

@@ -11,14 +11,19 @@ use std::sync::Arc;
 use api::errors::ApiError;
 use api::typed::APIService;
 use api::{Object, keys};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, UPGRADE};
-use hyper::{HeaderMap, Request, Version};
+use hyper::header::{CONNECTION, HOST, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use hyper::{HeaderMap, Request, StatusCode, Version};
+use hyper_util::rt::TokioIo;
 use raft_store::View;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 
-use super::http::{self, Reply};
+use super::http::{self, Answer, Reply};
 use super::path::unescape;
 use crate::access::User;
+use crate::clock::spawn;
 use crate::identity::credential::Credential;
 use crate::objects::Objects;
 use crate::store::shared_object;
@@ -49,11 +54,22 @@ impl Remote {
         let [group, version, rest @ ..] = parts.as_slice() else { return None };
         let is_watch = rest.len() > 1 && rest[0] == "watch";
         let (namespace, rest) = match &rest[usize::from(is_watch)..] {
-            [first, namespace, rest @ ..] if first == "namespaces" && !rest.is_empty() => (namespace.clone(), rest),
+            [first, namespace, rest @ ..] if first == "namespaces" && !rest.is_empty() => {
+                (namespace.clone(), rest)
+            }
             rest => (String::new(), rest),
         };
-        let [resource, name, subresource] = [0, 1, 2].map(|index| rest.get(index).cloned().unwrap_or_default());
-        Some(Remote { group: group.clone(), version: version.clone(), namespace, resource, name, subresource, is_watch })
+        let [resource, name, subresource] =
+            [0, 1, 2].map(|index| rest.get(index).cloned().unwrap_or_default());
+        Some(Remote {
+            group: group.clone(),
+            version: version.clone(),
+            namespace,
+            resource,
+            name,
+            subresource,
+            is_watch,
+        })
     }
 }
 
@@ -67,7 +83,9 @@ pub fn route(objects: &Objects, path: &str) -> Option<Remote> {
 fn find(objects: &Objects, view: &View, remote: &Remote) -> Option<Arc<Object>> {
     let key = keys::object(APIService::KIND, "", &format!("{}.{}", remote.version, remote.group));
     let is_own = |service: &Arc<Object>| APIService::of(service).spec().group() == remote.group;
-    shared_object(view.get(key.as_bytes())?).filter(is_own).filter(|service| is_forwarded(objects, view, service))
+    shared_object(view.get(key.as_bytes())?)
+        .filter(is_own)
+        .filter(|service| is_forwarded(objects, view, service))
 }
 
 /// An APIService never replaces built-in or custom kinds, such as those of `metrics.k8s.io`.
@@ -88,9 +106,17 @@ fn peer(service: &Object, credential: &Credential) -> Peer {
     }
 }
 
-pub async fn answer(objects: &Objects, credential: &Credential, user: &User, remote: &Remote, mut request: Request<Incoming>) -> Reply {
+pub async fn answer(
+    objects: &Objects,
+    credential: &Credential,
+    user: &User,
+    remote: &Remote,
+    mut request: Request<Incoming>,
+) -> Reply {
     let view = objects.store.view();
-    let Some(service) = find(objects, &view, remote) else { return http::refuse(request, ApiError::NoSuchPath).await };
+    let Some(service) = find(objects, &view, remote) else {
+        return http::refuse(request, ApiError::NoSuchPath).await;
+    };
     let peer = peer(&service, credential);
     let unavailable = |why: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("the server of APIService {} is unavailable: {why}", service.name()))
@@ -105,7 +131,41 @@ pub async fn answer(objects: &Objects, credential: &Credential, user: &User, rem
     *request.version_mut() = Version::HTTP_11;
     set_user(request.headers_mut(), user)?;
     request.headers_mut().insert(HOST, peer.place.authority().parse().map_err(|error| unavailable(&error))?);
-    super::proxy::relay(stream, request).await.map_err(|error| unavailable(&error))
+    relay(stream, request).await.map_err(|error| unavailable(&error))
+}
+
+/// Streams the response, or joins both connections after an upgrade. The tasks end when either side closes.
+async fn relay(stream: TlsStream<TcpStream>, mut request: Request<Incoming>) -> Result<Answer, hyper::Error> {
+    let ours = request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    spawn(connection.with_upgrades());
+    let mut answer = sender.send_request(request).await?;
+    if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
+        let theirs = hyper::upgrade::on(&mut answer);
+        spawn(async move {
+            if let (Ok(ours), Ok(theirs)) = (ours.await, theirs.await) {
+                let _ =
+                    tokio::io::copy_bidirectional(&mut TokioIo::new(ours), &mut TokioIo::new(theirs)).await;
+            }
+        });
+    } else {
+        answer.headers_mut().remove(CONNECTION);
+        answer.headers_mut().remove(TRANSFER_ENCODING);
+    }
+    let ((head, mut body), (chunks, taken)) = (answer.into_parts(), http::chunks(4));
+    spawn(async move {
+        let copy = async {
+            while let Some(Ok(frame)) = body.frame().await {
+                let _ = chunks.send(frame.into_data().unwrap_or_default()).await;
+            }
+        };
+        // A quiet watch must end with its client too.
+        tokio::select! {
+            () = copy => {}
+            () = chunks.closed() => {}
+        }
+    });
+    Ok(hyper::Response::from_parts(head, taken.boxed()))
 }
 
 /// Replaces the client's credentials, and any identity that it claims, with the authenticated user.
@@ -137,7 +197,9 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
         // HTTP drops the spaces around a value, which would turn one name into another.
         let encoded = HeaderValue::from_bytes(value.as_bytes()).ok().filter(|_| value.trim() == value);
         let Some((name, encoded)) = HeaderName::try_from(format!("x-remote-{name}")).ok().zip(encoded) else {
-            return Err(ApiError::Forbidden(format!("the user's {name} {value:?} cannot be sent in an HTTP header")));
+            return Err(ApiError::Forbidden(format!(
+                "the user's {name} {value:?} cannot be sent in an HTTP header"
+            )));
         };
         headers.append(name, encoded);
     }
@@ -150,11 +212,16 @@ mod tests {
 
     #[test]
     fn paths_name_what_is_authorized_and_ambiguous_ones_are_not_forwarded() {
-        let parts = |path| Remote::parse(path).map(|found| [found.namespace, found.resource, found.name, found.subresource].join(","));
+        let parts = |path| {
+            Remote::parse(path)
+                .map(|found| [found.namespace, found.resource, found.name, found.subresource].join(","))
+        };
         assert_eq!(parts("/apis/a.test/v1").unwrap(), ",,,");
         assert_eq!(parts("/apis/a.test/v1/namespaces/n/things/t/status").unwrap(), "n,things,t,status");
         assert_eq!(parts("/apis/a.test/v1/watch/things").unwrap(), ",things,,");
-        for path in ["/apis/a.test/v1/namespaces/n/../m/things", "/apis/a.test/v1//things", "/apis/a.test/v1/a%2Fb"] {
+        for path in
+            ["/apis/a.test/v1/namespaces/n/../m/things", "/apis/a.test/v1//things", "/apis/a.test/v1/a%2Fb"]
+        {
             assert_eq!(parts(path), None, "{path}");
         }
     }

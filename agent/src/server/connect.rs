@@ -1,4 +1,5 @@
-//! Asks the admission webhooks about `exec`, `attach`, `portforward`, `proxy` and `token`, which store nothing.
+//! Asks the admission webhooks about `exec`, `attach`, `portforward`, `proxy`, `eviction` and `token`,
+//! whose bodies are not stored.
 
 use api::errors::ApiError;
 use api::webhooks::Operation;
@@ -11,7 +12,7 @@ use crate::objects::{Objects, WriteOptions};
 /// Does nothing for other subresources.
 pub async fn admit(objects: &Objects, resource: &Resource, uri: &Uri) -> Result<(), ApiError> {
     match options(resource, uri) {
-        Some(options) => check(objects, resource, Operation::Connect, options, WriteOptions::default()).await,
+        Some(options) => check(objects, resource, Operation::Connect, options, false).await,
         None => Ok(()),
     }
 }
@@ -21,15 +22,19 @@ pub async fn check(
     resource: &Resource,
     operation: Operation,
     body: Value,
-    options: WriteOptions,
+    dry_run: bool,
 ) -> Result<(), ApiError> {
     // No transaction would notice a configuration that has not reached this node.
     if let Some(caller) = objects.caller.as_ref().filter(|_| objects.store.leader().is_some()) {
         caller.authorizer.catch_up().await;
     }
-    let (model, namespace) = (objects.model(resource.kind).await?, resource.namespace.as_deref().unwrap_or(""));
+    let (model, namespace) =
+        (objects.model(resource.kind).await?, resource.namespace.as_deref().unwrap_or(""));
     let (view, name) = (objects.store.view(), resource.name.as_deref().unwrap_or(""));
-    objects.admission(&model, operation, namespace, options).check_options(&view, name, body).await
+    objects
+        .admission(&model, operation, namespace, WriteOptions { dry_run, ..WriteOptions::default() })
+        .check_options(&view, name, body)
+        .await
 }
 
 fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
@@ -38,18 +43,24 @@ fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
         "exec" => ("Exec", json!({"command": query.all("command").collect::<Vec<_>>()})),
         "attach" => ("Attach", json!({})),
         "portforward" => {
-            let ports = query.all("ports").flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok());
+            let ports =
+                query.all("ports").flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok());
             ("PortForward", json!({"ports": ports.collect::<Vec<u16>>()}))
         }
-        "proxy" => ("Proxy", json!({"path": uri.path().split_once("/proxy/").map_or(String::new(), |(_, rest)| format!("/{rest}"))})),
+        "proxy" => (
+            "Proxy",
+            json!({"path": uri.path().split_once("/proxy/").map_or(String::new(), |(_, rest)| format!("/{rest}"))}),
+        ),
         _ => return None,
     };
     if matches!(subresource, "exec" | "attach") {
-        for stream in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|stream| query.is_true(stream)) {
+        for stream in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|stream| query.is_true(stream))
+        {
             options[stream] = true.into();
         }
         query.get("container").into_iter().for_each(|container| options["container"] = container.into());
     }
-    (options["apiVersion"], options["kind"]) = ("v1".into(), format!("{}{name}Options", resource.kind.kind).into());
+    (options["apiVersion"], options["kind"]) =
+        ("v1".into(), format!("{}{name}Options", resource.kind.kind).into());
     Some(options)
 }

@@ -9,8 +9,10 @@ use api::{definitions, openapi};
 use hyper::Method;
 use raft_store::View;
 
+use super::aggregation::{self, discovery as remote};
 use super::http::{self, Accept, Reply};
 use super::path::{self, Route};
+use crate::identity::credential::Credential;
 use crate::objects::catalog::{self, Definition};
 use crate::objects::{Freshness, Objects};
 use crate::store::decode_object;
@@ -20,6 +22,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Parses a path with the definitions that this node knows.
 pub fn route(objects: &Objects, path: &str) -> Result<Route, ApiError> {
+    if let Some(remote) = aggregation::route(objects, path) {
+        return Ok(Route::Aggregated(remote));
+    }
     path::parse(path, &|group, version, plural| {
         objects.catalog.resolve(&objects.store.view(), group, version, plural)
     })
@@ -50,18 +55,21 @@ async fn newest(objects: &Objects) -> View {
         .unwrap_or_else(|| objects.store.view())
 }
 
-pub async fn answer(objects: &Objects, route: Route, accept: Accept) -> Reply {
+pub async fn answer(objects: &Objects, credential: &Credential, route: Route, accept: Accept) -> Reply {
     let is_core =
         matches!(&route, Route::Core) || matches!(&route, Route::GroupVersion(group, _) if group.is_empty());
     let all = if is_core { Vec::new() } else { objects.catalog.all(&newest(objects).await) };
     let served = Discovery::with(all.iter().flat_map(|definition| definition.kinds.iter().copied()));
     let document = match route {
-        Route::Core | Route::Groups if accept.aggregated => {
-            return Ok(http::discovery(&served.aggregated(is_core)));
+        Route::Core if accept.aggregated => return Ok(http::discovery(&served.aggregated(true))),
+        Route::Groups if accept.aggregated => {
+            return Ok(http::discovery(
+                &remote::add_resources(objects, credential, served.aggregated(false)).await,
+            ));
         }
         Route::Core => Some(api::discovery::versions()),
-        Route::Groups => Some(served.group_list()),
-        Route::Group(name) => served.group(&name),
+        Route::Groups => Some(remote::add_groups(objects, served.group_list())),
+        Route::Group(name) => remote::group(&remote::add_groups(objects, served.group_list()), &name),
         Route::GroupVersion(group, version) => served.resource_list(&group, &version),
         Route::OpenApiIndex => {
             let revisions =

@@ -1,11 +1,14 @@
 //! The pod `eviction` subresource: translates an Eviction into delete options for [`crate::objects`].
 
+use api::Object;
 use api::document::Document;
 use api::errors::ApiError;
+use api::webhooks::Operation;
 use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::json;
 
+use super::connect;
 use super::http::{self, Reply};
 use super::path::{Query, Resource};
 use super::resources::target;
@@ -27,6 +30,12 @@ pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Inc
     let mut options = DeleteOptions::from_body(&eviction["deleteOptions"]);
     options.dry_run |= dry_run;
     options.evicts = true;
+    let mut body = Object(eviction.clone());
+    body.set(&["apiVersion"], "policy/v1".into());
+    body.set(&["kind"], "Eviction".into());
+    body.edit_meta().name().set(name);
+    body.edit_meta().namespace().set(target(resource, name).namespace);
+    connect::check(objects, resource, Operation::Create, body.0, options.dry_run).await?;
     objects.delete(target(resource, name), &options).await?;
     let status =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});

@@ -22,6 +22,8 @@ pub enum Route {
     /// `/skein/v1/...`, the rest of the path.
     Own(String),
     Resource(Resource),
+    /// A path of an APIService.
+    Aggregated(super::aggregation::Remote),
     /// Usage in the metrics API.
     Metrics(Resource),
     /// One of the responding node's reports.

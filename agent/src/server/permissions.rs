@@ -5,6 +5,7 @@
 use api::selector::FieldSelector;
 use hyper::Method;
 
+use super::aggregation::Remote;
 use super::path::{Query, Resource, Route};
 use crate::access::Attributes;
 use crate::monitor::Report;
@@ -27,6 +28,8 @@ pub struct Asked {
     lower_case_method: String,
     path: String,
     is_watch: bool,
+    /// Extension servers take any value of `watch` but `false` and `0` as true.
+    is_remote_watch: bool,
     /// The only name that a list's field selector admits.
     selected: String,
 }
@@ -42,6 +45,9 @@ impl Asked {
             lower_case_method: method.as_str().to_lowercase(),
             path: if path.is_empty() { "/" } else { path }.into(),
             is_watch: query.is_true("watch"),
+            is_remote_watch: query
+                .all("watch")
+                .any(|value| value != "0" && !value.eq_ignore_ascii_case("false")),
             selected: selected.as_ref().and_then(|fields| fields.wants("metadata.name")).unwrap_or("").into(),
         }
     }
@@ -61,10 +67,12 @@ impl Asked {
                 vec![Attributes::kind(self.verb(), kind).named(namespace, "")]
             }
             Some(Route::Own(rest)) => self.of_own_route(rest),
+            Some(Route::Aggregated(remote)) if !remote.resource.is_empty() => vec![self.of_remote(remote)],
             None
             | Some(
                 Route::Version
                 | Route::Report(Report::Metrics)
+                | Route::Aggregated(_)
                 | Route::Core
                 | Route::Groups
                 | Route::Group(_)
@@ -81,6 +89,9 @@ impl Asked {
     /// The verb and resource for metrics. They come from fixed tables, whatever the client sends.
     pub fn labels(&self, route: Option<&Route>) -> [String; 2] {
         match self.permissions(route).first().filter(|wanted| wanted.path.is_none()) {
+            Some(wanted) if matches!(route, Some(Route::Aggregated(_))) => {
+                [wanted.verb.into(), "aggregated".into()]
+            }
             Some(wanted) => [wanted.verb.into(), wanted.full_resource()],
             None => [self.verb().into(), String::new()],
         }
@@ -112,6 +123,18 @@ impl Asked {
         let own = resource.name.as_deref().filter(|_| resource.kind.id() == api::typed::Namespace::ID);
         let namespace = resource.namespace.as_deref().or(own).unwrap_or("");
         Attributes { subresource, ..Attributes::kind(verb, resource.kind).named(namespace, name) }
+    }
+
+    fn of_remote<'a>(&'a self, remote: &'a Remote) -> Attributes<'a> {
+        let verb = match (self.verb(), remote.name.is_empty()) {
+            ("get", is_collection) if remote.is_watch || (is_collection && self.is_remote_watch) => "watch",
+            ("get", true) => "list",
+            ("delete", true) => "deletecollection",
+            (verb, _) => verb,
+        };
+        let whole = Attributes::resource(verb, &remote.group, &remote.resource)
+            .named(&remote.namespace, &remote.name);
+        Attributes { subresource: &remote.subresource, ..whole }
     }
 
     /// A route that is missing here requires every permission.

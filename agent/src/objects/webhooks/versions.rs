@@ -16,7 +16,7 @@ impl Objects {
             let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
             return definition.map(|definition| definition.kinds.clone()).unwrap_or_default();
         }
-        let older = OLDER.iter().filter(|older| older.plural == kind.plural && older.newer() == Some(kind));
+        let older = OLDER.iter().filter(|older| older.newer() == Some(kind));
         [kind].into_iter().chain(older).collect()
     }
 }

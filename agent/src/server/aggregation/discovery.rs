@@ -36,11 +36,17 @@ fn forwarded(objects: &Objects, view: &View) -> Vec<Arc<Object>> {
 }
 
 /// The server's `APIResourceList`.
-pub(super) async fn fetch(store: &Store, credential: &Credential, service: &Object, timeout: Duration) -> Result<Value, String> {
+pub(super) async fn fetch(
+    store: &Store,
+    credential: &Credential,
+    service: &Object,
+    timeout: Duration,
+) -> Result<Value, String> {
     let spec = APIService::of(service).spec();
     let request = Request::get(format!("/apis/{}/{}", spec.group(), spec.version())).body(Bytes::new());
     let mut request = request.map_err(|error| error.to_string())?;
-    set_user(request.headers_mut(), &User::remote("system:kube-aggregator", true)).map_err(|error| error.to_string())?;
+    set_user(request.headers_mut(), &User::remote("system:kube-aggregator", true))
+        .map_err(|error| error.to_string())?;
     peer(service, credential).fetch(store, request, timeout).await
 }
 
@@ -60,7 +66,11 @@ pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
     for service in forwarded(objects, &objects.store.view()) {
         let spec = APIService::of(&service).spec();
         let version = json!({"groupVersion": format!("{}/{}", spec.group(), spec.version()), "version": spec.version()});
-        let group = group_in(groups, "/name", json!({"name": spec.group(), "versions": [], "preferredVersion": version}));
+        let group = group_in(
+            groups,
+            "/name",
+            json!({"name": spec.group(), "versions": [], "preferredVersion": version}),
+        );
         group["versions"].as_array_mut().into_iter().for_each(|versions| versions.push(version.clone()));
     }
     list
@@ -84,10 +94,13 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
     for (service, resources) in services.iter().zip(found) {
         let spec = APIService::of(service).spec();
         let version = match resources {
-            Some(resources) => json!({"version": spec.version(), "freshness": "Current", "resources": resources}),
+            Some(resources) => {
+                json!({"version": spec.version(), "freshness": "Current", "resources": resources})
+            }
             None => json!({"version": spec.version(), "freshness": "Stale"}),
         };
-        let group = group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
+        let group =
+            group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
         group["versions"].as_array_mut().into_iter().for_each(|versions| versions.push(version.clone()));
     }
     list
@@ -99,7 +112,10 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
     static CACHE: Mutex<Cache> = Mutex::new(BTreeMap::new());
     let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     let (key, now) = (format!("{}/{}", service.name(), service.resource_version()?), clock::millis());
-    APIService::of(service).status().conditions().find(|one| one.type_() == "Available" && one.status() == "True")?;
+    APIService::of(service)
+        .status()
+        .conditions()
+        .find(|one| one.type_() == "Available" && one.status() == "True")?;
     cache().retain(|_, (since, _)| *since + CACHED_MS > now);
     if let Some((_, known)) = cache().get(&key) {
         return known.clone();
@@ -113,8 +129,12 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
 fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
     let (spec, mut resources) = (APIService::of(service).spec(), Vec::new());
     for entry in list["resources"].as_array().into_iter().flatten() {
-        let text = |field: &str, default: &str| entry[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default).to_string();
-        let strings = |field: &str| -> Vec<&str> { entry[field].as_array().into_iter().flatten().filter_map(Value::as_str).collect() };
+        let text = |field: &str, default: &str| {
+            entry[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default).to_string()
+        };
+        let strings = |field: &str| -> Vec<&str> {
+            entry[field].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+        };
         let kind = json!({"group": text("group", spec.group()), "version": text("version", spec.version()), "kind": text("kind", "")});
         let name = text("name", "");
         let (plural, subresource) = name.split_once('/').unwrap_or((&name, ""));
@@ -122,8 +142,11 @@ fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
         let empty = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
         let resource = group_in(&mut resources, "/resource", empty);
         if subresource.is_empty() {
-            (resource["responseKind"], resource["singularResource"]) = (kind, text("singularName", "").into());
-            ["verbs", "shortNames", "categories"].into_iter().for_each(|field| resource[field] = strings(field).into());
+            (resource["responseKind"], resource["singularResource"]) =
+                (kind, text("singularName", "").into());
+            ["verbs", "shortNames", "categories"]
+                .into_iter()
+                .for_each(|field| resource[field] = strings(field).into());
         } else if let Some(all) = resource["subresources"].as_array_mut() {
             all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": strings("verbs")}));
         }

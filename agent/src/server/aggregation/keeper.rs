@@ -34,7 +34,8 @@ pub async fn run(objects: &Objects, credential: &Credential) {
         if view.version() >= version::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
             waits.push(publish(objects, &view, &key).await);
             let prefix = keys::prefix(APIService::KIND, None);
-            let services: Vec<Object> = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect();
+            let services: Vec<Object> =
+                view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect();
             let mut checks = Vec::new();
             for service in services {
                 checks.push(check(objects, credential, &view, service));
@@ -84,7 +85,12 @@ async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> 
 }
 
 /// Returns when to check again.
-async fn check(objects: &Objects, credential: &Credential, view: &View, mut service: Object) -> Option<Duration> {
+async fn check(
+    objects: &Objects,
+    credential: &Credential,
+    view: &View,
+    mut service: Object,
+) -> Option<Duration> {
     let (reason, message) = match peer(&service, credential).place.addresses(view) {
         _ if !is_forwarded(objects, view, &service) => ("Local", "skein serves this API itself".into()),
         Err(why @ Unreachable::NoService(_)) => ("ServiceNotFound", why.to_string()),
@@ -96,16 +102,28 @@ async fn check(objects: &Objects, credential: &Credential, view: &View, mut serv
         },
     };
     let is_available = matches!(reason, "Local" | "Passed");
-    let wait = APIService::of(&service).spec().service().exists().then_some(if is_available { INTERVAL } else { RETRY });
+    let wait = APIService::of(&service).spec().service().exists().then_some(if is_available {
+        INTERVAL
+    } else {
+        RETRY
+    });
     let status = if is_available { "True" } else { "False" };
-    let old = APIService::of(&service).status().conditions().find(|one| one.type_() == "Available" && one.status() == status);
+    let old = APIService::of(&service)
+        .status()
+        .conditions()
+        .find(|one| one.type_() == "Available" && one.status() == status);
     // A failing server's message may differ each time.
     if old.is_some_and(|old| old.reason() == reason) {
         return wait;
     }
-    let since = old.map_or_else(|| duration::rfc3339(clock::wall()), |old| old.last_transition_time().as_str().into());
+    let since = old
+        .map_or_else(|| duration::rfc3339(clock::wall()), |old| old.last_transition_time().as_str().into());
     let condition = json!({"type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message});
-    APIService::edit(&mut service).status().conditions().retain(|one| one.type_() != "Available").push(condition);
+    APIService::edit(&mut service)
+        .status()
+        .conditions()
+        .retain(|one| one.type_() != "Available")
+        .push(condition);
     let key = keys::object(APIService::KIND, "", service.name());
     write(objects, view, &key, service).await.or(wait)
 }

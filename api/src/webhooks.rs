@@ -66,15 +66,14 @@ impl Action<'_> {
 
     fn matches(&self, rule: RuleWithOperations<'_>, kind: &Kind) -> bool {
         let fits = |pattern: &str, value: &str| pattern == "*" || pattern == value;
-        let has = |mut list: List<'_, &str>, value: &str| list.any(|pattern| fits(pattern, value));
         let is_resource = |pattern: &str| {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
             fits(resource, kind.plural) && fits(subresource, self.subresource)
         };
         fits(rule.scope().unwrap_or("*"), if kind.namespaced { "Namespaced" } else { "Cluster" })
-            && has(rule.operations(), self.operation.as_str())
-            && has(rule.api_groups(), kind.group)
-            && has(rule.api_versions(), kind.version)
+            && rule.operations().any(|pattern| fits(pattern, self.operation.as_str()))
+            && rule.api_groups().any(|pattern| fits(pattern, kind.group))
+            && rule.api_versions().any(|pattern| fits(pattern, kind.version))
             && rule.resources().any(is_resource)
     }
 }

@@ -57,9 +57,9 @@ mod volumes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::keys;
 use api::network::ClusterNetwork;
 use api::typed::CustomResourceDefinition;
+use api::{Object, keys};
 use jiff::Timestamp;
 use raft_store::{Change, Entry, Version, View};
 

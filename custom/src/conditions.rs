@@ -60,6 +60,10 @@ mod tests {
         let hold = |all: &[&str]| hold(&all.iter().map(|one| one.to_string()).collect::<Vec<_>>(), &request);
         assert_eq!(hold(&["object.spec.replicas > 1", "oldObject == null && request.name == 'a'"]), Ok(true));
         assert_eq!(hold(&["object.absent == 1", "false"]), Ok(false));
+        assert_eq!(
+            hold(&["'replicas' in object.spec && object.spec.exists(key, object.spec[key] == 2)"]),
+            Ok(true)
+        );
         assert!(hold(&["object.absent == 1", "true"]).is_err());
     }
 

@@ -90,7 +90,7 @@ impl Objects {
             });
             match self.store.transact(charged.build(), None).await {
                 Err(TransactError::CompareFailed { key, .. })
-                    if charges.iter().any(|(own, ..)| own.as_bytes() == key.0.as_ref()) => {}
+                    if charges.iter().any(|(own, ..)| key.0.as_ref() == own.as_bytes()) => {}
                 outcome => return Ok(outcome),
             }
             tokio::time::sleep(Duration::from_millis(clock::random_u64() % (2 << attempt.min(4)))).await;

@@ -130,7 +130,8 @@ pub async fn answer(
     *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
     *request.version_mut() = Version::HTTP_11;
     set_user(request.headers_mut(), user)?;
-    request.headers_mut().insert(HOST, peer.place.authority().parse().map_err(|error| unavailable(&error))?);
+    let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
+    request.headers_mut().insert(HOST, host);
     relay(stream, request).await.map_err(|error| unavailable(&error))
 }
 

@@ -47,10 +47,10 @@ fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
                 query.all("ports").flat_map(|ports| ports.split(',')).filter_map(|port| port.parse().ok());
             ("PortForward", json!({"ports": ports.collect::<Vec<u16>>()}))
         }
-        "proxy" => (
-            "Proxy",
-            json!({"path": uri.path().split_once("/proxy/").map_or(String::new(), |(_, rest)| format!("/{rest}"))}),
-        ),
+        "proxy" => {
+            let rest = uri.path().split('/').skip(if resource.kind.namespaced { 8 } else { 6 });
+            ("Proxy", json!({"path": rest.flat_map(|part| ["/", part]).collect::<String>()}))
+        }
         _ => return None,
     };
     if matches!(subresource, "exec" | "attach") {

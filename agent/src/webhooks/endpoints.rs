@@ -75,7 +75,7 @@ impl Place {
         let mut addresses = Vec::new();
         for object in entries.filter_map(shared_object) {
             let slice = EndpointSlice::of(&object);
-            let is_own = object.label("kubernetes.io/service-name") == Some(name)
+            let is_own = object.label("kubernetes.io/service-name") == Some(name.as_str())
                 && slice.address_type() != AddressType::FQDN;
             let target = slice.ports().find(|one| is_own && one.name().unwrap_or("") == port_name);
             let Some(target) = target.and_then(|one| u16::try_from(one.port()?).ok()) else { continue };

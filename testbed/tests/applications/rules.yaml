@@ -45,10 +45,10 @@ value: 1000
 globalDefault: false
 description: "x"
 ---
-apiVersion: v1
-kind: ResourceQuota
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
 metadata: {name: rules}
-spec: {hard: {pods: "100"}}
+spec: {attachRequired: false}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -77,7 +77,7 @@ pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
     let file = include_str!("../applications/rules.yaml");
     let apply = || succeeds(world, &["apply", "-f", "-"], file);
     let said = apply();
-    let warning = "Warning: ResourceQuota is stored but has no effect in this release";
+    let warning = "Warning: CSIDriver is stored but";
     assert!(
         said.contains(warning) && said.contains("networkpolicy.networking.k8s.io/rules created"),
         "{said}"

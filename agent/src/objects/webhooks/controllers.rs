@@ -69,7 +69,7 @@ fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiEr
     }
     Pod::edit(new).status().remove();
     Pod::edit(new).status().set_if_present(Pod::of(original).status());
-    let [before, after] = [original, new].map(|pod| Pod::of(pod).spec().priority_class_name().to_string());
+    let [before, after] = [original, &*new].map(|pod| Pod::of(pod).spec().priority_class_name().to_string());
     if before != after {
         let class = priority::class(view, &after);
         api::priority::resolve(new, class.as_deref());

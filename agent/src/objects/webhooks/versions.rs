@@ -48,8 +48,7 @@ impl Admission<'_> {
             () if version.is_custom() => self.model.present(patched).await?.0,
             () => older::renewed(version, patched.0, Some(&current.0))?,
         };
-        let (mut object, _) =
-            self.model.decode(Document { value, repeated: Vec::new() }, FieldValidation::Ignore)?;
+        let (mut object, _) = self.model.decode(Document::from(value), FieldValidation::Ignore)?;
         self.model.default(&mut object);
         Ok(object)
     }

@@ -80,7 +80,7 @@ impl<'a> Schema<'a> {
         Ok(schema)
     }
 
-    /// The Rust name of each type that gets a view. A name that the core group also uses gets its group as a prefix.
+    /// The Rust name of each type that gets a view. A name that an earlier group also uses gets its group as a prefix.
     fn rust_names(&self) -> Result<BTreeMap<&'a str, String>, String> {
         let (mut names, mut pending) = (BTreeMap::new(), [&self.kinds[..], &self.views].concat());
         while let Some(name) = pending.pop() {
@@ -88,7 +88,9 @@ impl<'a> Schema<'a> {
             let [group, _, short] = name.split('.').collect::<Vec<_>>()[..] else {
                 return Err(format!("invalid type name {name}: expected GROUP.VERSION.NAME"));
             };
-            let collides = group != "core" && self.types.contains_key(format!("core.v1.{short}").as_str());
+            let has = |other: &str| self.types.contains_key(format!("{other}.v1.{short}").as_str());
+            let collides = (group != "core" && has("core"))
+                || (group == "apiextensions" && has("admissionregistration"));
             let prefix = if collides { group[..1].to_uppercase() + &group[1..] } else { String::new() };
             if names.insert(name, prefix + short).is_none() {
                 let shapes = fields.iter().filter(|field| !field.is_unsupported).map(|field| field.shape);

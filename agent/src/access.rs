@@ -158,6 +158,8 @@ pub struct Notes {
     pub annotations: BTreeMap<String, String>,
     /// The name of the object that the request created.
     pub created: Option<String>,
+    /// The kind in the version of the request's path, and its subresource.
+    pub resource: Option<(&'static api::Kind, String)>,
 }
 
 impl Caller {

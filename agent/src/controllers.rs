@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::events::Report;
+use crate::objects::Objects;
 use crate::store::TransactError;
 
 /// Capacity of the event queue. Further events are deliberately dropped.
@@ -25,6 +26,8 @@ const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 
 enum BatchOutcome {
     Answered(u64, BatchResult, Vec<EventRecord>),
+    /// Not a batch: what the webhooks made of an object.
+    Admitted(u64, Result<api::Object, String>),
     /// The batch may or may not have been applied, or may be applied later.
     Unknown,
     /// Another node has become the leader.
@@ -32,7 +35,7 @@ enum BatchOutcome {
 }
 
 /// Runs until the process ends.
-pub async fn run(cluster: Arc<Cluster>) {
+pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     let (events, waiting) = mpsc::channel(EVENT_QUEUE_LEN);
     spawn(record_events(cluster.clone(), waiting));
     let mut leadership = cluster.store.leadership();
@@ -42,7 +45,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         };
         if let Some(epoch) = epoch {
             tokio::select! {
-                () = lead(&cluster, epoch, &events) => {}
+                () = lead(&cluster, &objects, epoch, &events) => {}
                 _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
             }
         }
@@ -50,7 +53,7 @@ pub async fn run(cluster: Arc<Cluster>) {
 }
 
 /// Runs the controllers until leadership is lost or a write has an unknown outcome. The next run reloads everything.
-async fn lead(cluster: &Cluster, epoch: Epoch, events: &mpsc::Sender<EventRecord>) {
+async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc::Sender<EventRecord>) {
     // A write still in flight from an earlier run compares the revisions that this run starts from, so of two
     // conflicting writes one is rejected.
     let Some(view) = cluster.store.linearizable().await else { return };
@@ -59,11 +62,14 @@ async fn lead(cluster: &Cluster, epoch: Epoch, events: &mpsc::Sender<EventRecord
     let control =
         Control::new(&view, clock::random_u64(), &cluster.identity.ca_certificate, *cluster.network());
     let views = cluster.store.objects();
-    Driver { cluster, epoch, control, seen: view.revision(), views, sender, outcomes, events }.run().await;
+    Driver { cluster, objects, epoch, control, seen: view.revision(), views, sender, outcomes, events }
+        .run()
+        .await;
 }
 
 struct Driver<'a> {
     cluster: &'a Cluster,
+    objects: &'a Objects,
     epoch: Epoch,
     control: Control,
     seen: Revision,
@@ -119,6 +125,17 @@ impl Driver<'_> {
             );
         }
         batches.into_iter().for_each(|batch| self.propose(batch));
+        let (requests, events) = self.control.take_admissions();
+        requests.into_iter().for_each(|request| self.admit(request));
+        events.into_iter().for_each(|event| drop(self.events.try_send(event)));
+    }
+
+    /// The task ends with the webhooks' timeouts at the latest.
+    fn admit(&self, request: control::admission::Request) {
+        let (objects, sender, id) = (self.objects.clone(), self.sender.clone(), request.id);
+        spawn(async move {
+            let _ = sender.send(BatchOutcome::Admitted(id, objects.admit_for_controller(request).await));
+        });
     }
 
     /// Reloads everything, because the history no longer reaches back to the last revision seen.
@@ -169,6 +186,10 @@ impl Driver<'_> {
                 for event in events {
                     let _ = self.events.try_send(event);
                 }
+                true
+            }
+            Some(BatchOutcome::Admitted(id, result)) => {
+                self.control.record_admission(id, result, clock::millis());
                 true
             }
             Some(BatchOutcome::Unknown) => {

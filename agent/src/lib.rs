@@ -31,6 +31,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 pub mod timing;
+mod webhooks;
 
 pub use config::Config;
 pub use node::images::copies::report as copies;

@@ -21,11 +21,13 @@ pub(crate) mod network;
 pub(crate) mod ownership;
 mod pod;
 mod priority;
+mod quota;
 mod rules;
 pub(crate) mod sealed;
 mod secret;
 mod service;
 pub(crate) mod token_secrets;
+mod webhooks;
 
 use std::sync::Arc;
 

@@ -108,6 +108,9 @@ pub enum ApiError {
     OutcomeUnknown(String),
     #[error("{0}")]
     Internal(String),
+    /// An admission webhook rejected the request, with a code, reason and details of its own choice.
+    #[error("{message}")]
+    Webhook { code: u16, reason: String, message: String, details: Option<Box<Value>> },
 }
 
 fn subject(resource: &str, name: &str) -> String {
@@ -145,6 +148,7 @@ impl ApiError {
             ApiError::Unavailable(_) | ApiError::Starting => (503, "ServiceUnavailable"),
             ApiError::OutcomeUnknown(_) => (504, "Timeout"),
             ApiError::Internal(_) => (500, "InternalError"),
+            ApiError::Webhook { code, .. } => (*code, ""),
         }
     }
 
@@ -162,6 +166,13 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": self.to_string(), "reason": reason, "code": code,
         });
+        match self {
+            ApiError::Webhook { reason, .. } if reason.is_empty() => {
+                status.as_object_mut().map(|status| status.remove("reason"));
+            }
+            ApiError::Webhook { reason, .. } => status["reason"] = json!(reason),
+            _ => {}
+        }
         if let ApiError::ExpiredPage { token } = self {
             status["metadata"]["continue"] = json!(token);
         }
@@ -207,6 +218,7 @@ impl ApiError {
                 "causes": [{"reason": "ResourceVersionTooLarge", "message": "Too large resource version"}],
                 "retryAfterSeconds": 1,
             })),
+            ApiError::Webhook { details, .. } => details.as_deref().cloned(),
             ApiError::NotAcceptable | ApiError::NoSuchPath => Some(json!({})),
             ApiError::Unavailable(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Starting => Some(json!({

@@ -20,7 +20,7 @@ use super::{garbage, removal};
 const MAX_DELETIONS: usize = 500;
 
 /// Whether the cache holds summaries of this kind.
-fn is_summarized(kind: &Kind) -> bool {
+pub fn is_summarized(kind: &Kind) -> bool {
     kind.is_custom() || kind == CustomResourceDefinition::KIND
 }
 

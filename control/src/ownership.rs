@@ -5,6 +5,7 @@ use api::typed::Deployment;
 use jiff::Timestamp;
 
 use super::cache::Cache;
+use super::definitions;
 use super::step::Step;
 
 /// Updates the writes of a step, before it is applied to the cache.
@@ -14,6 +15,8 @@ pub fn record(step: &mut Step, cache: &Cache, now: Timestamp) {
         let is_outdated = write.object.as_mut().is_some_and(|(kind, new)| match old {
             // Owners of another object, or of a template's metadata, own nothing here.
             None => managed::replace(&mut new.0, None).is_some(),
+            // The cache holds no managed fields of these, and the step has kept the stored ones.
+            Some(_) if definitions::is_summarized(kind) => false,
             // Only a rollback changes a Deployment's template.
             Some(old) if *kind == Deployment::KIND && template(old) != template(new) => {
                 system::record_rollback(kind, old, new, now)

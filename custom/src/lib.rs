@@ -3,6 +3,7 @@
 //! The crate does no I/O.
 
 pub mod columns;
+pub mod conditions;
 pub mod conversion;
 pub mod definition;
 mod rules;

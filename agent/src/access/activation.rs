@@ -1,9 +1,9 @@
-//! Reports the role bindings, Pod Security labels and autoscalers that an upgrade puts into effect. Before cluster version 5
-//! they were only stored.
+//! Reports the role bindings, Pod Security labels, autoscalers, quotas and LimitRanges that an upgrade puts into effect.
+//! Before cluster version 5 they were only stored.
 
 use api::kinds::Kind;
 use api::skein_v1::AccessStatus;
-use api::typed::{ClusterRole, ClusterRoleBinding, Namespace, RoleBinding};
+use api::typed::{ClusterRole, ClusterRoleBinding, LimitRange, Namespace, ResourceQuota, RoleBinding};
 use api::{Object, keys};
 use jiff::Timestamp;
 use raft_store::{View, version};
@@ -46,6 +46,8 @@ fn survey(view: &View) -> AccessStatus {
         bindings: names(bindings),
         namespaces: names(namespaces.iter().filter(is_labelled)),
         autoscalers: names(all(view, api::typed::HorizontalPodAutoscaler::KIND).iter()),
+        quotas: names(all(view, ResourceQuota::KIND).iter()),
+        limit_ranges: names(all(view, LimitRange::KIND).iter()),
         kept_roles: names(roles.iter().filter(shadows)),
     }
 }
@@ -107,10 +109,13 @@ mod tests {
         objects.extend([
             object(Namespace::KIND, "", "a", labels),
             object(Namespace::KIND, "", "b", json!({})),
+            object(ResourceQuota::KIND, "a", "q", json!({})),
+            object(LimitRange::KIND, "b", "l", json!({})),
             role("", "view", &["get"], "", "pods"),
             binding("a", ("ClusterRole", "view"), ("User", "ann")),
         ]);
         let found = survey(&view(&objects));
+        assert_eq!([found.quotas, found.limit_ranges], [["a/q"], ["b/l"]]);
         assert_eq!([found.bindings, found.namespaces, found.kept_roles], [["a/view-ann"], ["a"], ["view"]]);
     }
 }

@@ -3,6 +3,7 @@
 use api::document::Document;
 use api::errors::ApiError;
 use api::patch::PatchFormat;
+use api::webhooks::Operation;
 use api::{Object, idle, managed, patch};
 
 use super::guards::Write;
@@ -68,7 +69,8 @@ impl Objects {
     ) -> Result<Object, ApiError> {
         let (model, rules) = (self.model(target.kind).await?, Rules::of(target.kind));
         let opener = self.opener(target.kind).await?;
-        for attempt in 0..MAX_ATTEMPTS {
+        let hooks = self.admission(&model, Operation::Update, target.namespace, options);
+        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             let view =
                 if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
             let Some(entry) = view.get(target.key().as_bytes()) else {
@@ -105,6 +107,7 @@ impl Objects {
             }
             let mut new = requested;
             self.track(&model, options, Some(&old), &mut new);
+            hooks.mutate(&view, Some(&old), &mut new).await?;
             let owners = managed::replace(&mut new.0, None);
             admission::prepare_update(&model, options.part, &old, &mut new);
             managed::replace(&mut new.0, owners);
@@ -114,7 +117,7 @@ impl Objects {
             let admitted = async {
                 let extra = allocated?;
                 model.validate(Some(&old), &new, options.part).await?;
-                self.guard(write, extra).await
+                self.check(&hooks, write, extra).await
             };
             let extra = match admitted.await {
                 Err(_) if attempt == 0 => continue,
@@ -143,7 +146,7 @@ impl Objects {
             } else {
                 plan.put(&target.key(), commit::encode(&opener, &stored, options)?)
             };
-            match self.commit(plan.build(), options.dry_run).await {
+            match hooks.commit((&view, attempt), plan, Some(&old), Some(&new)).await? {
                 Ok(revision) => {
                     return Ok(new.with_resource_version(revision.unwrap_or(entry.mod_revision()).0));
                 }

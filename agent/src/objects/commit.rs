@@ -3,7 +3,7 @@
 use api::errors::ApiError;
 use api::{Object, managed};
 use raft_store::limits::VALUE_BYTES;
-use raft_store::{Compare, Expect, Revision, Transaction};
+use raft_store::{Compare, Expect, Transaction};
 
 use super::sealed::Opener;
 use super::{Objects, WriteOptions};
@@ -21,15 +21,8 @@ pub(super) fn encode(opener: &Opener, object: &Object, options: WriteOptions) ->
 }
 
 impl Objects {
-    /// Applies a transaction. A dry run only checks its conditions against the newest state, and has no revision.
-    pub(super) async fn commit(
-        &self,
-        transaction: Transaction,
-        dry_run: bool,
-    ) -> Result<Option<Revision>, TransactError> {
-        if !dry_run {
-            return self.store.transact(transaction, None).await.map(Some);
-        }
+    /// For a dry run: checks a transaction's conditions against the newest state.
+    pub(super) async fn check_conditions(&self, transaction: Transaction) -> Result<(), TransactError> {
         let view = self.store.linearizable().await.ok_or(TransactError::NoLeader)?;
         for (index, Compare { key, expect }) in (0..).zip(transaction.compares) {
             let entry = view.get(&key.0);
@@ -46,6 +39,6 @@ impl Objects {
                 return Err(TransactError::CompareFailed { index, key, actual });
             }
         }
-        Ok(None)
+        Ok(())
     }
 }

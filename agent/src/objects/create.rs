@@ -3,6 +3,7 @@
 use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
+use api::webhooks::Operation;
 use api::{idle, keys};
 use raft_store::View;
 use serde_json::json;
@@ -32,13 +33,15 @@ impl Objects {
         let prefix = if object.name().is_empty() { object.text("/metadata/generateName") } else { "" };
         let generated = prefix.to_string();
         let opener = self.opener(kind).await?;
-        for attempt in 0..MAX_ATTEMPTS {
+        let hooks = self.admission(&model, Operation::Create, namespace, options);
+        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             if object.name().is_empty() && !generated.is_empty() {
                 object
                     .set(&["metadata", "name"], json!(api::names::generate(&generated, clock::random_u64())));
             }
             let view = self.view_with_namespace(kind, namespace).await?;
             let mut new = object.clone();
+            hooks.mutate(&view, None, &mut new).await?;
             admission::prepare_create(kind, namespace, &mut new, clock::wall(), &clock::uuid());
             model.default(&mut new);
             let extra = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
@@ -52,7 +55,7 @@ impl Objects {
             model.validate(None, &new, Part::Main).await?;
             self.caller.iter().for_each(|caller| caller.notes().created = Some(new.name().into()));
             let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
-            let extra = match self.guard(write, extra).await {
+            let extra = match self.check(&hooks, write, extra).await {
                 // A rejection must not rest on a stale view.
                 Err(_) if attempt == 0 => {
                     self.view(Freshness::Linearizable).await?;
@@ -70,7 +73,7 @@ impl Objects {
                 let seen = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
                 plan = plan.expect_revision(&key, seen);
             }
-            match self.commit(plan.build(), options.dry_run).await {
+            match hooks.commit((&view, attempt), plan, None, Some(&new)).await? {
                 Ok(None) => return Ok(Written { object: new, warnings }),
                 Ok(Some(revision)) => {
                     return Ok(Written { object: new.with_resource_version(revision.0), warnings });

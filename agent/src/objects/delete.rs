@@ -3,12 +3,13 @@
 
 use api::errors::{ApiError, deleted_status};
 use api::kinds::Kind;
+use api::webhooks::Operation;
 use api::{Object, duration};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::rules::Rules;
-use super::{Freshness, MAX_ATTEMPTS, Objects, Target, budget, write_error};
+use super::{Freshness, MAX_ATTEMPTS, Objects, Target, WriteOptions, budget, write_error};
 use crate::clock;
 use crate::store::{TransactError, TransactionBuilder, decode_object};
 
@@ -99,7 +100,12 @@ impl Objects {
     /// Deletes one object. Returns the `Status` of a completed deletion, or the terminating object.
     pub async fn delete(&self, target: Target<'_>, options: &DeleteOptions) -> Result<Value, ApiError> {
         check_deletable(target)?;
-        for attempt in 0..MAX_ATTEMPTS {
+        let (model, write) = (
+            self.model(target.kind).await?,
+            WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() },
+        );
+        let hooks = self.admission(&model, Operation::Delete, target.namespace, write);
+        for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             let view =
                 if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
             let Some(entry) = view.get(target.key().as_bytes()) else {
@@ -115,6 +121,10 @@ impl Objects {
                 Err(_) if attempt == 0 => continue,
                 met => met?,
             }
+            // Webhooks have seen an eviction as the creation of a subresource.
+            if !options.evicts {
+                hooks.check_deletion(&view, &object).await?;
+            }
             let spent = if options.evicts { budget::spend(&view, &object) } else { Ok(None) };
             let spent = match spent {
                 Err(_) if attempt == 0 => continue,
@@ -129,7 +139,7 @@ impl Objects {
                 Verdict::Remove => (release(target, &object, plan), None),
                 Verdict::Keep(kept) => (plan.put(&target.key(), kept.to_vec()), Some(kept)),
             };
-            match self.commit(plan.build(), options.dry_run).await {
+            match hooks.commit((&view, attempt), plan, Some(&object), None).await? {
                 Ok(revision) => {
                     let revision = revision.unwrap_or(entry.mod_revision());
                     let Some(kept) = answer else { return Ok(done) };

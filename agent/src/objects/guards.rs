@@ -17,6 +17,7 @@ use api::typed::{PodTemplateSpec, Service};
 use api::{Object, keys};
 use raft_store::View;
 
+use super::webhooks::Admission;
 use super::{Objects, Part, namespace};
 use crate::access::{Attributes, Caller, escalation, policy};
 use crate::store::{TransactionBuilder, shared_object};
@@ -50,9 +51,20 @@ impl<'a> Write<'a> {
 }
 
 impl Objects {
+    /// Everything that judges a valid object: the guards, then LimitRanges and webhooks.
+    pub(super) async fn check(
+        &self,
+        admission: &Admission<'_>,
+        write: Write<'_>,
+        plan: TransactionBuilder,
+    ) -> Result<TransactionBuilder, ApiError> {
+        let plan = self.guard(write, plan).await?;
+        admission.validate(write.view, write.old, write.new).await.map(|()| plan)
+    }
+
     /// Decides whether the caller may make this write, and adds what the decision rests on to its transaction. The
     /// agent's own writes have no caller.
-    pub(super) async fn guard(
+    async fn guard(
         &self,
         write: Write<'_>,
         mut plan: TransactionBuilder,
@@ -91,11 +103,11 @@ fn may_use(caller: &Caller, kind: &Kind, name: &str) -> bool {
     caller.may(&Attributes::kind("use", kind).named("", name))
 }
 
-fn namespace_in(view: &View, name: &str) -> Option<Arc<Object>> {
+pub(super) fn namespace_in(view: &View, name: &str) -> Option<Arc<Object>> {
     shared_object(view.get(keys::object(namespace::kind(), "", name).as_bytes())?)
 }
 
 /// The objects of a kind, in one namespace or in all.
-fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
+pub(super) fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
 }

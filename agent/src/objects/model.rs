@@ -118,7 +118,7 @@ impl Model {
     /// Whether a change increments `metadata.generation`.
     pub fn is_new_generation(&self, old: &Object, new: &Object) -> bool {
         if self.custom.is_none() {
-            return ["spec", "template", "endpoints", "ports"]
+            return ["spec", "template", "endpoints", "ports", "webhooks"]
                 .iter()
                 .any(|part| old.0.get(part) != new.0.get(part));
         }

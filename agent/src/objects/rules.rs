@@ -66,7 +66,7 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 24] = [
+static RULES: [Rules; 29] = [
     Rules {
         kind: typed::CustomResourceDefinition::ID,
         prepare: definition::prepare,
@@ -211,8 +211,33 @@ static RULES: [Rules; 24] = [
         is_deletable: |name| api::priority::system_value(name).is_none(),
         ..BASE
     },
+    Rules { kind: typed::MutatingWebhookConfiguration::ID, allocate: after_upgrade, ..BASE },
+    Rules { kind: typed::ValidatingWebhookConfiguration::ID, allocate: after_upgrade, ..BASE },
+    Rules {
+        kind: typed::APIService::ID,
+        prepare: |object| object.0["status"] = json!({}),
+        allocate: after_upgrade,
+        warnings: |object, _, _| built_in_api(object),
+        ..BASE
+    },
+    Rules {
+        kind: typed::ResourceQuota::ID,
+        prepare: |object| object.0["status"] = json!({}),
+        warnings: super::quota::warnings,
+        ..BASE
+    },
+    Rules { kind: typed::LimitRange::ID, warnings: super::quota::warnings, ..BASE },
     BASE,
 ];
+
+fn built_in_api(service: &Object) -> Vec<String> {
+    let spec = typed::APIService::of(service).spec();
+    let mut kinds = api::kinds::builtin().filter(|_| spec.service().exists());
+    let found = kinds.find(|kind| (kind.group, kind.version) == (spec.group(), spec.version()));
+    Vec::from_iter(
+        found.map(|kind| format!("spec.service has no effect: skein serves {} itself", kind.api_version())),
+    )
+}
 
 /// A write to the status of a built-in kind also sets the annotations, unless the request has none at all.
 pub fn take_annotations(kind: &Kind, old: &Object, requested: &Object, new: &mut Object) {

@@ -89,6 +89,14 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
     let options = super::write_options::Write::of(objects, resource, &request)?.options;
     let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
+    super::connect::check(
+        objects,
+        resource,
+        api::webhooks::Operation::Create,
+        body.0.clone(),
+        options.dry_run,
+    )
+    .await?;
     let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::wall());
     // Nothing is stored, so a dry run is no different.
     let token = issue::issue(&objects.keys, &view, &spec).await?;

@@ -1,5 +1,6 @@
 //! The rows of the table of kinds, by API group, core group first.
 
+mod admission;
 mod definitions;
 mod legacy;
 mod metrics;
@@ -36,7 +37,7 @@ pub(super) const BASE: Kind = Kind {
 };
 
 /// All kinds of stored objects, core group first.
-pub static KINDS: [Kind; 45] = [
+pub static KINDS: [Kind; 48] = [
     Kind {
         kind: "Namespace",
         plural: "namespaces",
@@ -216,29 +217,8 @@ pub static KINDS: [Kind; 45] = [
         validate: validate::endpoints::check,
         ..BASE
     },
-    Kind {
-        kind: "ResourceQuota",
-        plural: "resourcequotas",
-        singular: "resourcequota",
-        short_names: &["quota"],
-        subresources: &["status"],
-        type_name: "core.v1.ResourceQuota",
-        idle: true,
-        columns: tables::RESOURCE_QUOTA,
-        cells: tables::rest::resource_quota,
-        ..BASE
-    },
-    Kind {
-        kind: "LimitRange",
-        plural: "limitranges",
-        singular: "limitrange",
-        short_names: &["limits"],
-        type_name: "core.v1.LimitRange",
-        idle: true,
-        columns: tables::ROLE,
-        cells: tables::rest::role,
-        ..BASE
-    },
+    admission::RESOURCE_QUOTA,
+    admission::LIMIT_RANGE,
     legacy::REPLICATION_CONTROLLER,
     legacy::POD_TEMPLATE,
     Kind {
@@ -546,6 +526,9 @@ pub static KINDS: [Kind; 45] = [
         cells: tables::rest::lease,
         ..BASE
     },
+    admission::MUTATING_WEBHOOKS,
+    admission::VALIDATING_WEBHOOKS,
+    admission::API_SERVICE,
     definitions::DEFINITION,
     skein::CLUSTER_ISSUER,
     skein::ISSUER,

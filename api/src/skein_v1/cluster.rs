@@ -48,6 +48,8 @@ pub struct AccessStatus {
     /// Those with Pod Security labels.
     pub namespaces: Vec<String>,
     pub autoscalers: Vec<String>,
+    pub quotas: Vec<String>,
+    pub limit_ranges: Vec<String>,
     /// Users' cluster roles with the name of a default role.
     pub kept_roles: Vec<String>,
 }
@@ -63,6 +65,8 @@ impl AccessStatus {
             (format!("these role bindings {when}"), &self.bindings),
             (format!("the Pod Security labels of these namespaces {when}"), &self.namespaces),
             (format!("these autoscalers {when}"), &self.autoscalers),
+            (format!("these ResourceQuotas {when}"), &self.quotas),
+            (format!("these LimitRanges {when}"), &self.limit_ranges),
             ("these cluster roles replace default roles until you delete them".into(), &self.kept_roles),
         ];
         let notes = notes.into_iter().filter(|(_, names)| !names.is_empty());

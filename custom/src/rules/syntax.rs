@@ -202,6 +202,11 @@ pub enum Fold {
 }
 
 fn parse(source: &str) -> Result<Program, String> {
+    parse_with(source, &["self", "oldSelf"])
+}
+
+/// The variables take the first slots. Needs a large stack.
+pub fn parse_with(source: &str, variables: &[&'static str]) -> Result<Program, String> {
     // The parser recurses for each operator of a chain.
     let mut lexer = Lexer::new(source);
     let tokens = std::iter::repeat_with(|| lexer.lex().kind).take_while(|kind| *kind != TokenKind::TokEnd);
@@ -215,7 +220,7 @@ fn parse(source: &str) -> Result<Program, String> {
             .unwrap_or_default()
     })?;
     let mut lowering =
-        Lowering { scope: vec!["self", "oldSelf"], depth: 0, uses_old_self: false, patterns: vec![] };
+        Lowering { scope: variables.to_vec(), depth: 0, uses_old_self: false, patterns: vec![] };
     let root = lowering.lower(&parsed)?;
     Ok(Program { root, uses_old_self: lowering.uses_old_self, patterns: lowering.patterns })
 }

@@ -57,6 +57,7 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
             created
         );
     }
+    let follower = world.follower();
     let (api, services) = (world.api(follower), collection("default", "services"));
     let [owner, parent] = ["owner", "parent"].map(|name| api.post(&services, &named(name)).unwrap());
     assert_eq!(owner["spec"], named("")["spec"]);
@@ -85,6 +86,7 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
         (&orphan["metadata"]["ownerReferences"], &orphan["spec"]["kept"]),
         (&Value::Null, &json!("orphan"))
     );
+    assert!(orphan["metadata"]["managedFields"].is_array(), "{orphan}");
     sh(world, follower, "skein delete namespace team");
     world.until("the namespace is gone", || is_gone("/api/v1/namespaces/team"));
     assert_eq!(api.get("/apis/a.test/v1/pods").unwrap()["items"], json!([]));

@@ -6,6 +6,9 @@ mod helm;
 #[path = "programs_operators.rs"]
 mod operators;
 
+#[path = "programs/webhook.rs"]
+mod webhook;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

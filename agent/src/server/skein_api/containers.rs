@@ -50,8 +50,10 @@ pub async fn answer(access: &PodAccess, namespace: &str, name: &str, verb: &str,
         change(&mut new);
         api::managed::system::record(pods(), &pod, &mut new, crate::clock::wall());
         let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
-        let plan = plan.put(&target.key(), new.to_vec()).build();
-        match access.cluster.store.transact(plan, None).await {
+        let plan = plan.put(&target.key(), new.to_vec());
+        // A container that has ended is charged again when it starts.
+        let write = control::quota::Transition { kind: target.kind, old: Some(&pod), new: Some(&new) };
+        match access.objects.transact_charged(plan, write).await? {
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(write_error(error)),
             Ok(revision) => {

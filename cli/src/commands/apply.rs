@@ -262,12 +262,7 @@ impl Applier {
                     let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
                     let last =
                         last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-                    (
-                        Method::PATCH,
-                        path,
-                        patch_media_type(kind),
-                        patch(kind, &last, &plain),
-                    )
+                    (Method::PATCH, path, patch_media_type(kind), patch(kind, &last, &plain))
                 }
             };
             client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?

@@ -2,6 +2,8 @@
 
 #[path = "admission/aggregation.rs"]
 mod aggregation;
+#[path = "admission/conversion.rs"]
+mod conversion;
 #[path = "admission/quotas.rs"]
 mod quotas;
 #[path = "admission/server.rs"]
@@ -58,6 +60,7 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
         world.bed.hosts().iter().position(|host| world.status(0).unwrap()["leader"] == host.name()).unwrap();
     let host = (leader + 1) % 3;
     webhooks_change_and_deny_writes(world, server);
+    conversion::versions_are_converted_by_the_webhook(world, server);
     broken_webhooks_follow_their_failure_policy(world, server);
     webhooks_see_subresources_and_other_versions(world, server);
     guards_judge_mutated_pods(world, server);

@@ -3,7 +3,7 @@
 
 #[path = "programs/helm.rs"]
 mod helm;
-#[path = "programs_operators.rs"]
+#[path = "programs/operators.rs"]
 mod operators;
 
 #[path = "programs/webhook.rs"]

@@ -43,7 +43,7 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
     for name in ["bin/traefik", "kopf", "../k9s/bin/k9s"] {
         copy(world, name, node);
     }
-    std::fs::write(srv.join("greetings.py"), include_str!("../../programs/greetings.py")).unwrap();
+    std::fs::write(srv.join("greetings.py"), include_str!("../../../programs/greetings.py")).unwrap();
     std::fs::copy(images::postgres_with_python(&cache).unwrap(), srv.join("python.tar")).unwrap();
     let setup = "skein load /srv/python.tar && skein kubeconfig > /srv/kubeconfig && skein create serviceaccount operator &&
         skein create clusterrolebinding operator --clusterrole=cluster-admin --serviceaccount=default:operator";

@@ -37,7 +37,6 @@
     conflicts/immutable-priority#2 body*.message: "*" != "*"
     conflicts/immutable-role-ref#2 body*.message: "*" != "*"
     rbac/escalation#* body.message: "*" != "*"
-    rbac/invalid-bindings#* body.message: "RoleBinding *" != "RoleBinding.rbac*"
     access/admin#2 body.status.reason: "administrators have full access" != absent
 
 - reason: A pod whose service account is missing is admitted with a warning, as it always was, and gets its token later.
@@ -140,6 +139,7 @@
     validation/pod-several-mistakes#1 body*.message: "*" != "*"
     validation/lease-zero-duration#1 body*.message: "*" != "*"
     validation/ingress-empty#1 body*.message: "*" != "*"
+    generated/event#* body.message: "*is invalid*" != "*is invalid*"
     lists/pages#7 body.message: "*" != "*"
     lists/match-without-version#1 body*.message: "*" != "*"
 
@@ -195,7 +195,6 @@
 - reason: An update that only writes an empty list or map in place of an absent one changes nothing.
   differences: |
     generated/network-policy#*=[] body.metadata.generation: 1 != 2
-    generated/network-policy#*={} body.metadata.generation: 1 != 2
     generated/storage-class#*:parameters={} status: 200 != 422
     generated/autoscaler#*.policies=[] status: 20* != 422
     generated/pod#*:spec.affinity={} status: 200 != 422
@@ -216,6 +215,7 @@
     generated/volume#create:spec.local* status: 422 != 201
     generated/storage-class#create:reclaimPolicy='' status: 422 != 201
     generated/stateful-set#create:spec.volumeClaimTemplates=[{*},{*}] status: 422 != 201
+    generated/indexed-job#*.succeededCount=0 status: 422 != 201
     generated/*=[null] status: 400 != *
 
 - reason: Earlier releases accepted these, and they do no harm.
@@ -224,4 +224,11 @@
     generated/autoscaler*apiVersion* status: 20* != 422
     generated/autoscaler*scaleTargetRef*{* status: 20* != 422
     generated/service#*.nodePort=* status: 20* != 422
+    generated/claim#*:spec.resources.requests=* status: 200 != 422
     generated/pod#*:spec.terminationGracePeriodSeconds=* status: 200 != 422
+
+- reason: kube-apiserver fails on these invalid objects, and sees a change in a revision's data when a patch encodes it again.
+  differences: |
+    generated/indexed-job#*:spec.completions=null status: 422 != "failed: *"
+    generated/load-balancer#*:spec.ports=* status: 422 != 500
+    generated/controller-revision#*:revision=* status: 200 != 422

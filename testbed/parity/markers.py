@@ -40,6 +40,10 @@ def _markers(schema: dict[str, Any]) -> list[str]:
         key = schema.get("x-kubernetes-patch-merge-key")
         list_type, keys = ("map", [key]) if key else ("set", None)
     # Maps are granular anyway.
-    map_type = None if "additionalProperties" in schema and schema.get("x-kubernetes-map-type") == "granular" else schema.get("x-kubernetes-map-type")
+    map_type = (
+        None
+        if "additionalProperties" in schema and schema.get("x-kubernetes-map-type") == "granular"
+        else schema.get("x-kubernetes-map-type")
+    )
     markers = {"keys": ",".join(keys or []), "list": None if list_type == "atomic" else list_type, "map": map_type}
     return [f"{name}={value}" for name, value in markers.items() if value]

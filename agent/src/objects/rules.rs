@@ -203,10 +203,11 @@ static RULES: [Rules; 23] = [
     BASE,
 ];
 
-/// A write to the status of a built-in kind also sets the annotations, unless the request has none at all.
+/// A write to the status of a built-in kind also sets the annotations. A request that has none, and is not based on
+/// a stored version, leaves them alone.
 pub fn take_annotations(kind: &Kind, old: &Object, requested: &Object, new: &mut Object) {
     let annotations = requested.meta().annotations();
-    if annotations.exists()
+    if (annotations.exists() || requested.resource_version().is_some())
         && annotations.json() != old.meta().annotations().json()
         && api::KINDS.contains(kind)
     {

@@ -104,3 +104,6 @@ review-as-table:
   body: {kind: SelfSubjectAccessReview, spec: {nonResourceAttributes: {path: /, verb: get}}}
   status: 406
   compare: [reason]
+status-removes-annotations:
+  - {POST: v1/services, body: {kind: Service, metadata: {name: a, annotations: {a: b}}, spec: {ports: [{port: 80}]}}, compare: []}
+  - {PATCH: v1/services/a/status, type: json, body: [{op: remove, path: /metadata/annotations}], compare: [metadata.annotations]}

@@ -14,7 +14,7 @@ exec_stdin attach run copy port_forward scale describe events explain api_resour
 history undo expose job debug evict cordon drain delete delete_if apply_on_server token secret autoscale quota lease
 """.split()
 # What this release does not have.
-NOT_YET = "apply_on_server token secret autoscale quota lease".split()
+NOT_YET = "token secret autoscale quota lease".split()
 # Changes nodes, which all clients share.
 ONE_BY_ONE = "cordon drain".split()
 # Makes what the others look at.

@@ -150,6 +150,7 @@
 - reason: Warnings about a deprecated kind and a repeated environment variable are missing.
   differences: |
     defaults/endpoints#1 warnings: [] != ["*deprecated*"]
+    apply/repeated-keys-in-an-update#* warnings: [] != ["*env[1]*"]
     field-validation/duplicate-variable#1 warnings: [] != ["*env[1]*"]
 
 - reason: Discovery describes some resources differently, and the order of groups decides which one an ambiguous name means.

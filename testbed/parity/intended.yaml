@@ -161,3 +161,7 @@
 - reason: skein warns that a service account's list of Secrets has no effect.
   differences: |
     sequences/service-account-* warnings: ["*secrets has no effect*"] != []
+
+- reason: A write to the status of a custom kind ignores annotations, so its manager does not own them.
+  differences: |
+    custom-resources/life-cycle#* body*.managedFields.*/status.fieldsV1.f:metadata: absent != {"f:annotations": *}

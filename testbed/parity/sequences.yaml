@@ -100,11 +100,11 @@ deployment:
     - - {spec: {template: {spec: {containers: [{name: a, readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}}]}}}}
       - {spec: {template: {spec: {containers: [{name: a, readinessProbe: {tcpSocket: {port: 81}}}]}}}}
 
+# Without scale: kube-apiserver 1.34 fails every apply to the scale of a custom kind.
 widget:
   path: ${namespace}.test/v1/widgets
   kind: Widget
   compare: [spec, status]
-  scale: [0, 1, 2, 3]
   setup:
     - POST: /apis/apiextensions.k8s.io/v1/customresourcedefinitions
       compare: [metadata.managedFields]
@@ -119,7 +119,7 @@ widget:
             - name: v1
               served: true
               storage: true
-              subresources: {status: {}, scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size}}
+              subresources: {status: {}}
               schema:
                 openAPIV3Schema:
                   type: object

@@ -160,7 +160,8 @@ impl Objects {
             return Err(target.conflict_because(&format!("no object with the uid {} exists", config.uid())));
         }
         let Some(caller) = &self.caller else { return Ok(()) };
-        let wanted = Attributes::kind("create", target.kind).named(target.namespace, target.name);
+        let kind = self.manager.as_ref().map_or(target.kind, |manager| manager.kind);
+        let wanted = Attributes::kind("create", kind).named(target.namespace, target.name);
         caller.authorizer.require(&caller.user, &wanted).await
     }
 }

@@ -8,66 +8,13 @@ pub mod custom;
 mod registry;
 mod rows;
 
-use jiff::Timestamp;
-use serde_json::Value;
-
-use crate::errors::Cause;
-use crate::names::NameForm;
-use crate::object::Object;
+pub use crate::kind::{Column, GroupKind, Kind};
 pub use registry::Registry;
 pub use rows::{KINDS, METRICS, OLDER, REVIEWS, TOKEN_REQUEST};
 
 /// Every built-in kind that is served, in each of its versions.
 pub fn builtin() -> impl Iterator<Item = &'static Kind> + Clone {
     KINDS.iter().chain(&REVIEWS).chain(&OLDER).chain(&METRICS)
-}
-
-/// A column of the kind's table. `wide` columns are printed by `-o wide` only.
-#[derive(Debug, Clone, Copy)]
-pub struct Column {
-    pub name: &'static str,
-    pub format: &'static str,
-    pub kind: &'static str,
-    pub wide: bool,
-}
-
-/// The identity of a kind. The same name can occur in several API groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupKind<'a> {
-    /// Empty for the core group.
-    pub group: &'a str,
-    pub kind: &'a str,
-}
-
-/// One version of a kind.
-#[derive(Debug)]
-pub struct Kind {
-    pub group: &'static str,
-    pub version: &'static str,
-    pub kind: &'static str,
-    pub plural: &'static str,
-    pub singular: &'static str,
-    pub short_names: &'static [&'static str],
-    pub categories: &'static [&'static str],
-    pub namespaced: bool,
-    pub verbs: &'static [&'static str],
-    /// The subresource path segments, such as `status`, `scale`, `log` and `exec`.
-    pub subresources: &'static [&'static str],
-    pub name_form: NameForm,
-    /// Name of the type in [`crate::schema`].
-    pub type_name: &'static str,
-    /// Fields that field selectors may use in addition to `metadata.name` and `metadata.namespace`.
-    pub selectable_fields: &'static [&'static str],
-    /// Whether `metadata.generation` counts changes of `spec`.
-    pub counts_generation: bool,
-    /// The kind is stored and served but has no effect. Creating one returns a warning.
-    pub idle: bool,
-    pub columns: &'static [Column],
-    pub cells: fn(&Object, Timestamp) -> Vec<Value>,
-    /// Checks a new object.
-    pub validate: fn(&Object) -> Vec<Cause>,
-    /// Checks the immutable fields: (old, new).
-    pub validate_update: fn(&Object, &Object) -> Vec<Cause>,
 }
 
 impl Kind {
@@ -78,10 +25,6 @@ impl Kind {
             at += 1;
         }
         &KINDS[at]
-    }
-
-    pub const fn id(&self) -> GroupKind<'static> {
-        GroupKind { group: self.group, kind: self.kind }
     }
 
     /// The built-in kind with this name (`Pod`), in any group. Prefer a constant such as `typed::Pod::KIND`.
@@ -116,52 +59,14 @@ impl Kind {
         })
     }
 
-    pub fn api_version(&self) -> String {
-        if self.group.is_empty() {
-            self.version.to_string()
-        } else {
-            format!("{}/{}", self.group, self.version)
-        }
-    }
-
-    /// The group-qualified plural used in errors: `deployments.apps`.
-    pub fn resource(&self) -> String {
-        if self.group.is_empty() {
-            self.plural.to_string()
-        } else {
-            format!("{}.{}", self.plural, self.group)
-        }
-    }
-
-    /// The path of the collection: `/apis/apps/v1/namespaces/default/deployments`.
-    pub fn path(&self, namespace: Option<&str>) -> String {
-        let root = if self.group.is_empty() {
-            "/api/v1".to_string()
-        } else {
-            format!("/apis/{}/{}", self.group, self.version)
-        };
-        match namespace {
-            Some(namespace) if self.namespaced => format!("{root}/namespaces/{namespace}/{}", self.plural),
-            _ => format!("{root}/{}", self.plural),
-        }
-    }
-
-    pub fn has_status(&self) -> bool {
-        self.subresources.contains(&"status")
-    }
 }
-
-impl PartialEq for Kind {
-    fn eq(&self, other: &Kind) -> bool {
-        self.id() == other.id() && self.version == other.version
-    }
-}
-
-impl Eq for Kind {}
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
     use super::*;
+    use crate::Object;
     use crate::schema::Schema;
 
     #[test]

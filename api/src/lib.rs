@@ -21,6 +21,7 @@ pub mod indexes;
 pub mod ingress;
 pub mod jsonpath;
 pub mod keys;
+mod kind;
 pub mod kinds;
 pub mod limit_range;
 pub mod managed;

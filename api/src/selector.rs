@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use crate::object::Object;
 use crate::older::event;
 use crate::typed::{Event, ReplicationController, Workload};

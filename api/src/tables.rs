@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::duration::{age, human};
-use crate::kinds::{Column, Kind};
+use crate::kind::{Column, Kind};
 use crate::object::Object;
 
 pub(crate) mod admission;

@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::errors::{ApiError, Cause};
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use crate::object::Object;
 use crate::reference::Reference;
 use crate::typed::Pod;

@@ -14,7 +14,7 @@ use api::typed::{
     ResourceQuota,
 };
 use api::webhooks::{self, Action, Operation};
-use api::{Object, first_status, limit_range};
+use api::{Object, first_status, keys, limit_range};
 use raft_store::version;
 
 use crate::cache::Cached;
@@ -22,14 +22,14 @@ use crate::quota::{self, Census, Transition};
 use crate::step::{Context, Step, namespace_key};
 use crate::template::NewObject;
 use crate::{pod_security, volumes};
-pub use tickets::Request;
-pub(crate) use tickets::{Admissions, Notes, Tickets};
+pub use crate::step::admission::Request;
+pub(crate) use tickets::Admissions;
 
 /// The kinds that controllers charge to quotas.
 const CHARGED: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
 
 /// The object to create in this step, which the caller must do. `None` if it has to wait or was refused, as recorded
-/// in the step's [`Notes`].
+/// in the step's notes.
 pub(crate) fn admit(
     cx: &Context<'_>,
     owner: &Cached,
@@ -132,7 +132,11 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
             Ok(updated) => charged.extend(updated.map(|updated| (key, updated))),
             Err(why) => {
                 step.read(key.clone());
-                step.admission.refuse(namespace, forbidden(kind, &why));
+                // The quota still counts a predecessor of the same name, whose deletion has not been applied yet.
+                match cx.view.get(keys::object(kind, namespace, object.name()).as_bytes()) {
+                    Some(_) => step.admission.wait_for_limits(namespace),
+                    None => step.admission.refuse(namespace, forbidden(kind, &why)),
+                }
                 return false;
             }
         }

@@ -70,13 +70,14 @@ pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::directory;
 
-use admission::{Admissions, Tickets};
+use admission::Admissions;
 use cache::{Cache, Cached};
 use draft::{Draft, InFlight};
 use key::ObjectKey;
 use outages::Outages;
 use queue::{Queue, Work, WorkQueue};
 use rebalance::Rebalancer;
+use step::admission::Tickets;
 use step::{Context, Random, Step, Write};
 
 /// How often one work item may write in a round. Exceeding this means that two controllers are in a conflict loop.

@@ -1,5 +1,7 @@
 //! The input ([`Context`]) and output ([`Step`]) of one reconciliation. A step is applied atomically.
 
+pub mod admission;
+
 use std::cell::Cell;
 
 use api::Object;
@@ -10,10 +12,10 @@ use api::typed::Namespace;
 use jiff::Timestamp;
 use raft_store::{Value, Version, View};
 
-use super::admission::{Notes, Tickets};
 use super::cache::{Cache, Cached};
 use super::key::ObjectKey;
 use super::outages::Outages;
+use admission::{Notes, Tickets};
 
 /// The time of one round of planning.
 #[derive(Debug, Clone, Copy)]

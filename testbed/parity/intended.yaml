@@ -264,3 +264,7 @@
     generated/indexed-job#*:spec.completions=null status: 422 != "failed: *"
     generated/load-balancer#*:spec.ports=* status: 422 != 500
     generated/controller-revision#*:revision=* status: 200 != 422
+
+- reason: A write to the status of a custom kind ignores annotations, so its manager does not own them.
+  differences: |
+    custom-resources/life-cycle#* body*.managedFields.*/status.fieldsV1.f:metadata: absent != {"f:annotations": *}

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::kinds::GroupKind;
+use crate::kind::GroupKind;
 
 pub const ID: GroupKind<'static> = GroupKind { group: "events.k8s.io", kind: "Event" };
 const API_VERSION: &str = "events.k8s.io/v1";

@@ -44,6 +44,9 @@ pub struct Delete {
     /// Delete the resources that match a field selector, such as status.phase=Failed.
     #[arg(long, conflicts_with = "all", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     field_selector: Option<String>,
+    /// Delete dependents in the background, before their owner (foreground), or not at all (orphan).
+    #[arg(long, value_name = "POLICY", default_value = "background", value_parser = ["background", "foreground", "orphan"])]
+    cascade: String,
     /// Do not fail if a resource does not exist.
     #[arg(long)]
     ignore_not_found: bool,
@@ -168,7 +171,7 @@ impl Delete {
     }
 
     async fn delete(&self, client: &Client, target: &Target) -> Result<(), ClientError> {
-        let mut options = json!({"propagationPolicy": "Background"});
+        let mut options = json!({"propagationPolicy": self.cascade[..1].to_uppercase() + &self.cascade[1..]});
         if let Some(seconds) = self.grace_period.or(self.force.then_some(0)) {
             options["gracePeriodSeconds"] = json!(seconds);
         }

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::kinds::Kind;
 use api::typed::{LimitRange, Namespace, Pod, ResourceQuota};
 use api::{Object, service_accounts, webhooks};
 use jiff::SignedDuration;
@@ -14,6 +13,7 @@ use sha2::{Digest, Sha256};
 use crate::cache::Cached;
 use crate::key::ObjectKey;
 use crate::queue::{Queue, Work};
+use crate::step::admission::{Fingerprint, Notes, Refusal, Request, Ticket, Tickets};
 use crate::step::{Context, EventRecord, Step};
 use crate::template::NewObject;
 
@@ -25,77 +25,7 @@ const VALID_MS: u64 = 30_000;
 const FIRST_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 30_000;
 
-type Fingerprint = [u8; 32];
-
-/// An object to send to the webhooks. The agent answers with [`crate::Control::record_admission`].
-#[derive(Debug)]
-pub struct Request {
-    pub id: u64,
-    /// The kind of the object whose controller creates it.
-    pub owner: &'static Kind,
-    pub kind: &'static Kind,
-    pub object: Object,
-}
-
-/// What admission did in one step.
-#[derive(Debug, Default)]
-pub struct Notes {
-    pub refusal: Option<String>,
-    /// An object is at a webhook.
-    pub is_waiting: bool,
-    /// No further object can be admitted in this step.
-    pub is_stalled: bool,
-    pub(super) event: Option<EventRecord>,
-    /// The tickets that are used up if the step is applied.
-    pub(super) redeemed: Vec<u64>,
-    /// The tickets that the step has matched to an object.
-    matched: Vec<u64>,
-    requests: Vec<(Ticket, Request)>,
-    /// The namespace whose limits or policy caused the refusal.
-    limited_by: Option<String>,
-}
-
-impl Notes {
-    pub fn is_held(&self) -> bool {
-        self.is_waiting || self.refusal.is_some()
-    }
-
-    pub(super) fn refuse(&mut self, namespace: &str, message: String) {
-        (self.refusal, self.limited_by, self.is_stalled) = (Some(message), Some(namespace.into()), true);
-    }
-}
-
-#[derive(Debug)]
-struct Ticket {
-    fingerprint: Fingerprint,
-    owner: OwnerVersion,
-    /// The object as the webhooks returned it, and until when it may be used.
-    admitted: Option<(Object, u64)>,
-}
-
-/// An owner's UID and generation. A refusal says nothing about another template.
-type OwnerVersion = (String, i64);
-
-#[derive(Debug)]
-struct Refusal {
-    message: String,
-    owner: OwnerVersion,
-    backoff_ms: u64,
-    retry_at: u64,
-}
-
-/// The state of one work item.
-#[derive(Debug, Default)]
-pub struct Tickets {
-    by_id: BTreeMap<u64, Ticket>,
-    refusal: Option<Refusal>,
-    /// The message of the last event.
-    reported: Option<String>,
-}
-
 impl Tickets {
-    pub const NONE: &Tickets = &Tickets { by_id: BTreeMap::new(), refusal: None, reported: None };
-
     /// The admitted form of this object and its ticket. Otherwise notes why there is none, and asks for one if it may.
     pub(super) fn redeem(
         &self,

@@ -305,7 +305,9 @@ fn the_extra_pod_of_a_move_is_admitted_like_any_other() {
         fixture.advance(5);
         let request = Op::Put { key: Key::from(crate::rebalance::REQUEST), value: b"{}".to_vec().into() };
         fixture.transact(Transaction { compares: vec![], ops: vec![request] }, None);
-        let sent = requests(&mut fixture);
+        // The rebalancer checks every second while it waits, so the cluster never converges.
+        fixture.advance(1);
+        let sent = fixture.control.take_admissions().0;
         assert_eq!((sent.len(), fixture.active().len()), (1, 2));
         admit(&mut fixture, sent);
         for _ in 0..10 {

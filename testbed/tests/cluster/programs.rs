@@ -25,6 +25,14 @@ fn copy(world: &World, name: &str, index: usize) {
     assert!(copied.unwrap().success(), "run 'scripts/setup.sh programs' first");
 }
 
+/// Loads `postgres-python:15`, which is large and slow to copy to the other nodes.
+fn load_python(world: &World, index: usize) {
+    let archive = images::postgres_with_python(&images::cache()).unwrap();
+    std::fs::copy(archive, world.host(index).srv_path().join("python.tar")).unwrap();
+    let load = world.host(index).command(["skein", "load", "/srv/python.tar"]);
+    load.limit(std::time::Duration::from_secs(180)).ok().unwrap();
+}
+
 fn curl(world: &World, words: &[&str]) -> String {
     world.bed.outside().run([&["curl", "-sm2", "--noproxy", "*"], words].concat()).unwrap().stdout
 }
@@ -39,9 +47,7 @@ fn install(world: &World) {
     for (name, index) in [("bin/traefik", 0), ("bin/prometheus", 0), ("patroni", 1), ("patroni", 2)] {
         copy(world, name, index);
     }
-    let (cache, srv) = (images::cache(), |index| world.host(index).srv_path());
-    std::fs::copy(images::postgres_with_python(&cache).unwrap(), srv(0).join("postgres.tar")).unwrap();
-    world.run(0, &["skein", "load", "/srv/postgres.tar"]);
+    load_python(world, 0);
     world.host(0).command(["skein", "apply", "-f", "-"]).stdin(include_str!("programs.yaml")).ok().unwrap();
 }
 

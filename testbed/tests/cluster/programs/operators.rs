@@ -1,9 +1,9 @@
 //! A kopf operator, Traefik and k9s work with custom resources, also after the leader's node is killed.
 
 use serde_json::{Value, json};
-use testbed::{Kind, images};
+use testbed::Kind;
 
-use super::{copy, curl};
+use super::{copy, curl, load_python};
 use crate::custom_resources::definition;
 use crate::services::sh;
 use crate::world::{World, app, pod};
@@ -39,13 +39,15 @@ fn k9s_shows(world: &World, node: usize, view: &str, words: &[&str]) {
 fn operators_follow_custom_resources_through_a_killed_leader() {
     let world = &World::of(3, "operators");
     let node = world.follower();
-    let (srv, cache) = (world.host(node).srv_path(), images::cache());
+    let srv = world.host(node).srv_path();
     for name in ["bin/traefik", "kopf", "../k9s/bin/k9s"] {
         copy(world, name, node);
     }
     std::fs::write(srv.join("greetings.py"), include_str!("../../../programs/greetings.py")).unwrap();
-    std::fs::copy(images::postgres_with_python(&cache).unwrap(), srv.join("python.tar")).unwrap();
-    let setup = "skein load /srv/python.tar && skein kubeconfig > /srv/kubeconfig && skein create serviceaccount operator &&
+    std::fs::create_dir_all(srv.join(".config/k9s")).unwrap();
+    std::fs::write(srv.join(".config/k9s/config.yaml"), "k9s: {skipLatestRevCheck: true}").unwrap();
+    load_python(world, node);
+    let setup = "skein kubeconfig > /srv/kubeconfig && skein create serviceaccount operator &&
         skein create clusterrolebinding operator --clusterrole=cluster-admin --serviceaccount=default:operator";
     sh(world, node, setup);
     let mut greetings = definition("example.test", "v1", "Greeting", "greetings");

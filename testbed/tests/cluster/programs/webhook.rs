@@ -1,9 +1,8 @@
 //! A kopf webhook in a pod registers itself, and changes and denies pods. `scripts/setup.sh programs` installs kopf.
 
 use serde_json::json;
-use testbed::images;
 
-use super::copy;
+use super::{copy, load_python};
 use crate::world::{World, app, pod};
 
 const OPERATOR: &str = r#"
@@ -35,9 +34,8 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     copy(&world, "kopf", 1);
     let srv = world.host(1).srv_path();
     std::fs::write(srv.join("handlers.py"), OPERATOR).unwrap();
-    std::fs::copy(images::postgres_with_python(&images::cache()).unwrap(), srv.join("python.tar")).unwrap();
-    let setup = "skein load /srv/python.tar
-        openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/tls.key -out /srv/tls.crt -subj /CN=kopf -addext subjectAltName=DNS:kopf.default.svc
+    load_python(&world, 1);
+    let setup = "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/tls.key -out /srv/tls.crt -subj /CN=kopf -addext subjectAltName=DNS:kopf.default.svc
         skein create clusterrolebinding kopf --clusterrole=cluster-admin --serviceaccount=default:default";
     world.run(1, &["sh", "-ec", setup]);
     let mut kopf = pod(

@@ -1,0 +1,85 @@
+//! The admission state that a reconciliation reads ([`Tickets`]) and returns ([`Notes`]).
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::kinds::Kind;
+
+use super::EventRecord;
+
+pub type Fingerprint = [u8; 32];
+
+/// An object to send to the webhooks. The agent answers with [`crate::Control::record_admission`].
+#[derive(Debug)]
+pub struct Request {
+    pub id: u64,
+    /// The kind of the object whose controller creates it.
+    pub owner: &'static Kind,
+    pub kind: &'static Kind,
+    pub object: Object,
+}
+
+/// What admission did in one step.
+#[derive(Debug, Default)]
+pub struct Notes {
+    pub refusal: Option<String>,
+    /// An object is at a webhook.
+    pub is_waiting: bool,
+    /// No further object can be admitted in this step.
+    pub is_stalled: bool,
+    pub event: Option<EventRecord>,
+    /// The tickets that are used up if the step is applied.
+    pub redeemed: Vec<u64>,
+    /// The tickets that the step has matched to an object.
+    pub matched: Vec<u64>,
+    pub requests: Vec<(Ticket, Request)>,
+    /// The namespace whose limits or policy caused the refusal.
+    pub limited_by: Option<String>,
+}
+
+impl Notes {
+    pub fn is_held(&self) -> bool {
+        self.is_waiting || self.refusal.is_some()
+    }
+
+    /// Waits for a change of the namespace's limits, without reporting a refusal.
+    pub fn wait_for_limits(&mut self, namespace: &str) {
+        (self.is_waiting, self.limited_by, self.is_stalled) = (true, Some(namespace.into()), true);
+    }
+
+    pub fn refuse(&mut self, namespace: &str, message: String) {
+        (self.refusal, self.limited_by, self.is_stalled) = (Some(message), Some(namespace.into()), true);
+    }
+}
+
+#[derive(Debug)]
+pub struct Ticket {
+    pub fingerprint: Fingerprint,
+    pub owner: OwnerVersion,
+    /// The object as the webhooks returned it, and until when it may be used.
+    pub admitted: Option<(Object, u64)>,
+}
+
+/// An owner's UID and generation. A refusal says nothing about another template.
+type OwnerVersion = (String, i64);
+
+#[derive(Debug)]
+pub struct Refusal {
+    pub message: String,
+    pub owner: OwnerVersion,
+    pub backoff_ms: u64,
+    pub retry_at: u64,
+}
+
+/// The state of one work item.
+#[derive(Debug, Default)]
+pub struct Tickets {
+    pub by_id: BTreeMap<u64, Ticket>,
+    pub refusal: Option<Refusal>,
+    /// The message of the last event.
+    pub reported: Option<String>,
+}
+
+impl Tickets {
+    pub const NONE: &Tickets = &Tickets { by_id: BTreeMap::new(), refusal: None, reported: None };
+}

@@ -205,9 +205,12 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
     older["rules"][0]["apiVersions"] = json!(["v1"]);
     configure(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
     configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), older]);
-    world.run(1, &["skein", "scale", "deployment/scaled", "--replicas=5"]);
+    world
+        .api(1)
+        .merge("/apis/apps/v1/namespaces/default/deployments/scaled/scale", &json!({"spec": {"replicas": 5}}))
+        .unwrap();
     assert_eq!(world.get(1, "deployment", "scaled")["spec"]["replicas"], 2);
-    let spec = json!({"maxReplicas": 2, "scaleTargetRef": {"kind": "Deployment", "name": "none"}});
+    let spec = json!({"maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "none"}});
     let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers?dryRun=All";
     world.api(1).post(path, &json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
     let review = &server.reviews("/allow")[0];

@@ -94,6 +94,11 @@ fn the_backup_of_1b41fc6_is_restored() {
 #[test]
 fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container() {
     let world = &open_stores("ab0409d");
+    world.until("the stored quota applies, and is reported", || {
+        let status = world.run(0, &["sh", "-c", "skein cluster status 2>&1; true"]);
+        status.contains("these ResourceQuotas took effect")
+            && world.get(0, "quota", "pods")["status"]["used"]["pods"].is_string()
+    });
     // Through the node that has no copy of the image.
     jane_logs_in(world, 1);
     let pull = "skopeo --insecure-policy copy -q --src-creds jane:example-password docker://registry.skein:5000/jane/note:1";

@@ -94,7 +94,9 @@ impl Custom {
             webhook.conversion_review_versions().find(|version| ["v1", "v1beta1"].contains(version));
         let uid = clock::uuid();
         let request = conversion::request(version.unwrap_or("v1"), &uid, wanted, &objects);
-        let review = crate::webhooks::call(&self.store, webhook.client_config().json(), &request, WEBHOOK_TIMEOUT).await;
+        let review =
+            crate::webhooks::call(&self.store, webhook.client_config().json(), &request, WEBHOOK_TIMEOUT)
+                .await;
         review.and_then(|review| conversion::accept(review, &uid, wanted, &mut objects)).map_err(|why| {
             ApiError::Internal(format!(
                 "conversion webhook for {} failed: {why}",

@@ -115,7 +115,9 @@ impl Server {
                 "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "things.test/v1",
                 "resources": [{"name": "things", "singularName": "thing", "kind": "Thing", "namespaced": true, "verbs": ["get", "list", "watch"]}],
             }),
-            "/convert" => json!({"response": super::conversion::convert(&serde_json::from_slice::<Value>(&body).ok()?["request"])}),
+            "/convert" => {
+                json!({"response": super::conversion::convert(&serde_json::from_slice::<Value>(&body).ok()?["request"])})
+            }
             path if path.starts_with("/apis/") => json!({"client": client, "headers": head[1..]}),
             path => match self.review(path, serde_json::from_slice::<Value>(&body).ok()?["request"].take()) {
                 Some(response) => {

@@ -52,7 +52,11 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     spec["containers"][0]["image"] = json!("postgres-python:15");
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     world.apply(0, &kopf);
-    world.run(0, &["skein", "expose", "pod/kopf", "--port=443", "--target-port=9443"]);
+    let spec = json!({"selector": {"app": "kopf"}, "ports": [{"port": 443, "targetPort": 9443}]});
+    world.apply(
+        0,
+        &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "kopf"}, "spec": spec}),
+    );
 
     let mut unsafe_pod = pod("p", "true", "Never");
     (unsafe_pod["metadata"]["labels"], unsafe_pod["spec"]["hostIPC"]) = (json!({"app": "web"}), json!(true));

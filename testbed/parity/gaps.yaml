@@ -7,7 +7,6 @@
     defaults/service-load-balancer#1 body.spec.healthCheckNodePort: absent != "<port of #1>"
     defaults/service-load-balancer#1 body.spec.ports[0].nodePort: "<port of #1>" != "<port of #1>'"
     defaults/volume#1 body.status.lastPhaseTransitionTime: absent != "<time>"
-    defaults/limit-range#1 body.spec.limits[Container].default*: absent != {"cpu": "1"}
 
 - reason: The write that removes the last finalizer returns a new resourceVersion.
   differences: |
@@ -59,14 +58,8 @@
   differences: |
     access/*#1 body.metadata: absent != {"creationTimestamp": "<time>"}
 
-- reason: Limit ranges are stored but have no effect.
-  differences: |
-    defaults/limit-range#1 warnings: ["*has no effect*"] != []
-
 - reason: These groups, resources and subresources are not served.
   differences: |
-    discovery/groups#1 body.groups[admissionregistration.k8s.io]: absent != {*}
-    discovery/groups#1 body.groups[apiregistration.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[certificates.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[flowcontrol.apiserver.k8s.io]: absent != {*}
     discovery/groups#1 body.groups[resource.k8s.io]: absent != {*}

@@ -59,7 +59,7 @@ scopes:
   - {<<: *counted, AWAIT: v1/resourcequotas/class}
   - {<<: *counted, AWAIT: v1/resourcequotas/affinity}
   - {<<: *refused, set: {spec.priorityClassName: system-node-critical}}
-  - {<<: *refused, set: {spec.affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: a, namespaces: [b]}]}}}}
+  - {<<: *refused, set: {spec.affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: a, namespaces: [b], labelSelector: {}}]}}}}
   - *pod
   - {<<: *refused, set: {metadata.name: b}}
   - {<<: *pod, set: {metadata.name: c, spec.activeDeadlineSeconds: 600}}

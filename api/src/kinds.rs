@@ -58,7 +58,6 @@ impl Kind {
             named && group.is_none_or(|group| row.group == group || group.is_empty())
         })
     }
-
 }
 
 #[cfg(test)]

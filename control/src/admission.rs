@@ -19,10 +19,10 @@ use raft_store::version;
 
 use crate::cache::Cached;
 use crate::quota::{self, Census, Transition};
+pub use crate::step::admission::Request;
 use crate::step::{Context, Step, namespace_key};
 use crate::template::NewObject;
 use crate::{pod_security, volumes};
-pub use crate::step::admission::Request;
 pub(crate) use tickets::Admissions;
 
 /// The kinds that controllers charge to quotas.

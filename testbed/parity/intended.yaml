@@ -130,6 +130,10 @@
   differences: |
     pod-security/checks#* warnings: ["299 - \"spec.* this release*"] != []
 
+- reason: kube-apiserver records an owner for the annotations that it ignores in a write to a custom object's status.
+  differences: |
+    custom-resources/life-cycle#* body*.managedFields.*/status.fieldsV1.f:metadata: absent != {*}
+
 - reason: Nothing reads these details of custom kinds.
   differences: |
     custom-resources/* body.resources[*].storageVersionHash: absent != "*"

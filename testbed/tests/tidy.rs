@@ -198,7 +198,15 @@ fn few_files_use_each_other_in_a_circle() {
 #[test]
 fn fields_that_users_may_write_are_read_or_marked() {
     let files = rust_files();
-    let crates = ["agent/src/", "api/src/", "control/src/", "custom/src/", "ingress/src/", "netfabric/src/", "runtime/src/"];
+    let crates = [
+        "agent/src/",
+        "api/src/",
+        "control/src/",
+        "custom/src/",
+        "ingress/src/",
+        "netfabric/src/",
+        "runtime/src/",
+    ];
     let own = files.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name)));
     let code = own.filter(|file| !file.path.contains("test"));
     let code = code.filter_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next());

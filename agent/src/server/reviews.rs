@@ -109,6 +109,8 @@ fn exists(wanted: &Attributes<'_>) -> bool {
     let Attributes { verb, group, resource, subresource, path, .. } = *wanted;
     path.is_some()
         || group == "skein.dev"
+        // A definition or an extension server may serve it.
+        || api::definitions::may_define(group, resource)
         || matches!((resource, subresource), ("nodes", "stats" | "metrics"))
         || matches!(verb, "bind" | "escalate" | "impersonate")
         || discovery::is_served(group, resource, subresource, verb)

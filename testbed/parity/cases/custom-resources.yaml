@@ -50,6 +50,11 @@ discovery:
   - *ready
   - {GET: "/apis/${namespace}.test", retry: true}
   - {GET: "/apis/${namespace}.test/v1", retry: true}
+access-review:
+  - *define
+  - POST: /apis/authorization.k8s.io/v1/selfsubjectaccessreviews
+    body: {kind: SelfSubjectAccessReview, spec: {resourceAttributes: {group: "${namespace}.test", resource: widgets, verb: list}}}
+    compare: [status.allowed]
 discovered-subresources: [*define, *ready, {GET: "/apis/${namespace}.test/v1", retry: true}]
 life-cycle:
   - *define
@@ -101,11 +106,11 @@ metadata-watch:
   - *define
   - *ready
   - *create
-  - GET: ${namespace}.test/v1/widgets?watch=true
+  - GET: ${namespace}.test/v1/widgets?watch=true&resourceVersion=0
     headers: &partial {Accept: "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io"}
     events: 1
   - {POST: v1/secrets, body: {kind: Secret, metadata: {name: a}, stringData: {k: v}}}
-  - {GET: "v1/secrets?watch=true", headers: *partial, events: 1}
+  - {GET: "v1/secrets?watch=true&resourceVersion=0", headers: *partial, events: 1}
 versions:
   - *two
   - *ready

@@ -316,3 +316,62 @@ structured-event:
     action: B
     reason: B
     type: Normal
+quota:
+  path: v1/resourcequotas
+  type: core.v1.ResourceQuota
+  skip: [metadata]
+  body:
+    kind: ResourceQuota
+    metadata: *meta
+    spec: {hard: {pods: "1"}, scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [a]}]}}
+limit-range:
+  path: v1/limitranges
+  type: core.v1.LimitRange
+  skip: [metadata]
+  body: {kind: LimitRange, metadata: *meta, spec: {limits: [{type: Container, min: {cpu: 100m}, max: {cpu: "2"}}]}}
+# These webhooks match no kind, so they are never called.
+mutating-webhook:
+  path: /apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations
+  type: admissionregistration.v1.MutatingWebhookConfiguration
+  skip: [metadata]
+  body:
+    kind: MutatingWebhookConfiguration
+    metadata: *global
+    webhooks: &webhooks
+      - name: a.b.test
+        sideEffects: None
+        admissionReviewVersions: [v1]
+        clientConfig: {service: {namespace: "${namespace}", name: none}}
+        rules: [{operations: [CREATE], apiGroups: [none.test], apiVersions: [v1], resources: [things]}]
+validating-webhook:
+  path: /apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations
+  type: admissionregistration.v1.ValidatingWebhookConfiguration
+  skip: [metadata]
+  body: {kind: ValidatingWebhookConfiguration, metadata: *global, webhooks: *webhooks}
+api-service:
+  path: /apis/apiregistration.k8s.io/v1/apiservices
+  type: apiregistration.v1.APIService
+  patched: false
+  skip: [metadata]
+  body:
+    kind: APIService
+    metadata: {name: "v1.${namespace}.test"}
+    spec: {group: "${namespace}.test", version: v1, groupPriorityMinimum: 1, versionPriority: 1, service: {namespace: "${namespace}", name: none}}
+definition:
+  path: /apis/apiextensions.k8s.io/v1/customresourcedefinitions
+  type: apiextensions.v1.CustomResourceDefinition
+  skip: [metadata]
+  body:
+    kind: CustomResourceDefinition
+    metadata: {name: "things.${namespace}.test"}
+    spec:
+      group: ${namespace}.test
+      scope: Namespaced
+      names: {plural: things, kind: Thing}
+      versions:
+        - name: v1
+          served: true
+          storage: true
+          schema: {openAPIV3Schema: {type: object}}
+          additionalPrinterColumns: [{name: A, type: string, jsonPath: .a}]
+          subresources: {scale: {specReplicasPath: .spec.a, statusReplicasPath: .status.a}}

@@ -36,7 +36,7 @@
     validation/pod-several-mistakes#1 body.details.causes[metadata.name].message: "*" != "*"
     conflicts/immutable-priority#2 body*.message: "*" != "*"
     conflicts/immutable-role-ref#2 body*.message: "*" != "*"
-    custom-resources/* body*.message: "*" != "*"
+    custom-* body*.message: "*" != "*"
     rbac/escalation#* body.message: "*" != "*"
     access/admin#2 body.status.reason: "administrators have full access" != absent
 

@@ -28,7 +28,7 @@ def play(case: Case, server: Server, namespace: str, *, is_reference: bool) -> l
     for number, step in enumerate(case.steps, 1):
         response = _perform(step, server, variables)
         if is_reference and not step.expects(response["status"]):
-            raise CaseError(f"{case.name}#{number}: unexpected answer from the reference: {json.dumps(response)[:600]}")
+            raise CaseError(f"{case.name}#{number}: unexpected answer from the reference: {json.dumps(response)[:2000]}")
         if step.save:
             variables[step.save] = response.get("body")
         responses.append(response)

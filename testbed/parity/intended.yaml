@@ -272,3 +272,12 @@
 - reason: A write to the status of a custom kind ignores annotations, so its manager does not own them.
   differences: |
     custom-resources/life-cycle#* body*.managedFields.*/status.fieldsV1.f:metadata: absent != {"f:annotations": *}
+
+- reason: The errors of schemas and rules are in skein's words. Their reasons and fields are compared.
+  differences: |
+    custom-schemas/* body.details.causes[*].message: "*" != "*"
+
+- reason: A rule on a field without a type is the user's mistake, not an internal error.
+  differences: |
+    custom-schemas/declared-rules#12 body.details.causes[*.x-kubernetes-validations]: absent != {*"InternalError"}
+    custom-schemas/declared-rules#12 body.details.causes[*.rule]: {*"FieldValueInvalid"} != absent

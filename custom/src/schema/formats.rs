@@ -9,7 +9,6 @@ use jiff::Timestamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    Int32,
     Byte,
     Date,
     DateTime,
@@ -47,10 +46,7 @@ const PLAIN: &[(&str, Accepts)] = &[
 
 impl Format {
     /// `None` for a format that is not validated. Dashes in the name are insignificant.
-    pub fn named(name: &str, is_integer: bool) -> Option<Format> {
-        if is_integer {
-            return (name == "int32").then_some(Format::Int32);
-        }
+    pub fn named(name: &str) -> Option<Format> {
         let plain = (0..PLAIN.len() as u8).map(Format::Plain);
         let mut all =
             [Format::Byte, Format::Date, Format::DateTime, Format::Duration].into_iter().chain(plain);
@@ -60,7 +56,6 @@ impl Format {
 
     pub fn name(self) -> &'static str {
         match self {
-            Format::Int32 => "int32",
             Format::Byte => "byte",
             Format::Date => "date",
             Format::DateTime => "date-time",
@@ -71,7 +66,6 @@ impl Format {
 
     pub fn accepts(self, text: &str) -> bool {
         match self {
-            Format::Int32 => true,
             Format::Byte => !text.is_empty() && STANDARD.decode(text).is_ok(),
             Format::Date => date(text).is_some(),
             Format::DateTime => is_date_time(text),
@@ -345,9 +339,9 @@ mod tests {
             ("rgbcolor", "rgb(0, 10,255)", "rgb(0,10,256)"),
             ("k8s-short-name", "a-b", "a.b"),
         ] {
-            let format = Format::named(name, false).unwrap();
+            let format = Format::named(name).unwrap();
             assert!(format.accepts(good) && !format.accepts(bad), "{name}");
         }
-        assert_eq!(Format::named("password", false), None);
+        assert_eq!(Format::named("password"), None);
     }
 }

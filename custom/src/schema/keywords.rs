@@ -282,7 +282,7 @@ fn check_rule(rule: &Value, path: &Path, causes: &mut Causes) {
         causes.required(&path.field("rule"), "");
     } else if is_blank("message") || has_lines("message") {
         causes.invalid(&path.field("message"), &rule["message"], "must be one line of text");
-    } else if has_lines("rule") && trimmed("message").is_empty() && trimmed("messageExpression").is_empty() {
+    } else if has_lines("rule") && trimmed("message").is_empty() {
         causes.required(&path.field("message"), "a rule of several lines needs a message");
     }
     if is_blank("messageExpression") {

@@ -132,10 +132,9 @@ impl Node {
             properties.iter().enumerate().filter(|(_, (_, child))| child.default_value().is_some());
         let defaulted: Box<[usize]> = defaulted.map(|(index, _)| index).collect();
         keywords.extend((!defaulted.is_empty()).then_some(Keyword::Defaulted(defaulted)));
-        let of_type = type_of(schema);
         let mut node = Node {
-            of_type,
-            format: schema["format"].as_str().and_then(|name| Format::named(name, of_type == Type::Integer)),
+            of_type: type_of(schema),
+            format: schema["format"].as_str().and_then(Format::named),
             nullable: schema["nullable"] == true,
             preserves_unknown: schema["x-kubernetes-preserve-unknown-fields"] == true,
             is_resource: schema["x-kubernetes-embedded-resource"] == true,

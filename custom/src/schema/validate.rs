@@ -4,7 +4,6 @@ use api::names::{self, NameForm};
 use serde_json::Value;
 
 use super::causes::{Causes, Reason, brief};
-use super::formats::Format;
 use super::node::{Count, Keyword, Node, Type, integer, list, text};
 use super::path::{Path, shorten};
 use super::unique::OldItems;
@@ -91,20 +90,16 @@ impl Validator {
         if !(fits || value.is_null() && node.nullable) {
             causes.with_value(Reason::TypeInvalid, path, value, &format!("must be of type {expected}"));
         }
-        match (node.format, value) {
-            (Some(format), Value::String(text))
-                if self.spend(10 * text.len() as u64) && !format.accepts(text) =>
-            {
-                let why = format!("must have the format {}", format.name());
-                causes.with_value(Reason::TypeInvalid, path, value, &why);
-            }
-            (format, Value::Number(_)) if node.of_type == Type::Integer => {
-                let bits = if format == Some(Format::Int32) { 32 } else { 64 };
-                if integer(value).is_none_or(|number| bits == 32 && i32::try_from(number).is_err()) {
-                    causes.unplaced(&format!("{value}: {path} must be a {bits}-bit integer"));
-                }
-            }
-            _ => {}
+        if let (Some(format), Value::String(text)) = (node.format, value)
+            && self.spend(10 * text.len() as u64)
+            && !format.accepts(text)
+        {
+            causes.with_value(
+                Reason::TypeInvalid,
+                path,
+                value,
+                &format!("must have the format {}", format.name()),
+            );
         }
     }
 
@@ -163,7 +158,7 @@ impl Validator {
             Keyword::Not(not) => (std::slice::from_ref(&**not), 0..=0, "must not match the schema of not"),
             _ => return,
         };
-        // Every failure of allOf is reported. Otherwise, only those of the closest branch are.
+        // Every failure of allOf is reported, and comes first. Otherwise, only those of the closest branch are.
         let (mut matched, mut reported) = (0, Causes::default());
         for branch in branches {
             let mut found = Causes::default();
@@ -174,7 +169,7 @@ impl Validator {
             match keyword {
                 Keyword::AnyOf(_) if found.is_empty() => return,
                 _ if found.is_empty() => matched += 1,
-                Keyword::AllOf(_) => reported.extend(found),
+                Keyword::AllOf(_) => causes.extend(found),
                 _ if reported.is_empty() || found.len() < reported.len() => reported = found,
                 _ => {}
             }

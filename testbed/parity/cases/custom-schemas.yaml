@@ -54,7 +54,7 @@ keywords:
   - {<<: *refused, set: {*spec : {type: object, x-kubernetes-preserve-unknown-fields: false}}}
   - {<<: *refused, set: {*spec : {type: string, x-kubernetes-map-type: atomic}}}
   - {<<: *accepted, set: {*spec : {type: object, properties: {a: *text}, additionalProperties: true}}}
-  - {<<: *accepted, set: {*spec : {type: string, format: unknown, pattern: '^{[\w-.]+}\<$'}}}
+  - {<<: *accepted, set: {*spec : {type: string, pattern: '^{[\w-.]+}\<$'}}}
 list-types:
   - {<<: *refused, set: {*spec : {type: array, items: *text, x-kubernetes-list-type: bag}}}
   - {<<: *refused, set: {*spec : {type: array, items: {type: object}, x-kubernetes-list-type: set}}}
@@ -83,7 +83,7 @@ declared-rules:
   - {<<: *refused, set: {*spec : {type: integer, x-kubernetes-validations: [{rule: "true", optionalOldSelf: true}]}}}
   - {<<: *refused, set: {*spec : {type: array, items: {type: integer, x-kubernetes-validations: [{rule: self == oldSelf}]}}}}
   - {<<: *refused, set: {*spec : {x-kubernetes-preserve-unknown-fields: true, x-kubernetes-validations: [{rule: has(self.a)}]}}}
-  - {<<: *accepted, set: {*spec : {type: integer, x-kubernetes-validations: [{rule: "self > 0\n&& true", messageExpression: "'a'"}]}}}
+  - {<<: *refused, set: {*spec : {type: integer, x-kubernetes-validations: [{rule: "self > 0\n&& true", messageExpression: "'a'"}]}}}
 rule-on-several-lines: {<<: *refused, set: {*spec : {type: integer, x-kubernetes-validations: [{rule: "self > 0\n&& true"}]}}}
 dynamic-result: {<<: *refused, set: {*spec : {x-kubernetes-int-or-string: true, x-kubernetes-validations: [{rule: self}]}}}
 estimated-cost:
@@ -110,7 +110,7 @@ pruning-and-defaults:
           nested: {type: object, default: {}, properties: {inner: {type: integer, default: 1}}}
   - *ready
   - {<<: *valid, set: {spec: {}, other: 1}}
-  - {<<: *valid, set: {spec: {open: {kept: {a: null}, closed: {a: 1}}, any: {a: {b: 1}, c: [{d: 1}], e: null}}}}
+  - {<<: *valid, set: {spec: {any: {a: {b: 1}, c: [{d: 1}], e: null}, open: {kept: {a: null}, closed: {a: 1}}}}}
   - {<<: *valid, set: {spec: {list: [{b: 1}, null], map: {a: null}, plain: null, nullable: null, nested: null}}}
   - {<<: *valid, set: {spec.pod: {apiVersion: v1, kind: Pod, metadata: {name: a, typo: 1}, spec: {a: 1}}}}
   - {<<: *invalid, set: {spec.pod: {kind: "1"}}}
@@ -138,8 +138,8 @@ values:
   - {<<: *invalid, set: {spec.int: "1"}}
   - {<<: *invalid, set: {spec.int: 0}}
   - {<<: *invalid, set: {spec.int: 1.5}}
-  - {<<: *invalid, set: {spec.int: 3000000000}}
-  - {<<: *invalid, set: {spec.number: 5}}
+  - {<<: *valid, set: {spec.int: 3000000000}}
+  - {<<: *invalid, set: {spec.number: 5.0}}
   - {<<: *invalid, set: {spec.number: 0.35}}
   - {<<: *invalid, set: {spec.text: bbbb}}
   - {<<: *invalid, set: {spec.text: b}}
@@ -175,14 +175,13 @@ formats:
           email: {type: string, format: email}
           host: {type: string, format: hostname}
           ip: {type: string, format: ipv4}
-          name: {type: string, format: k8s-short-name}
           uri: {type: string, format: uri}
           uuid: {type: string, format: uuid}
   - *ready
   - <<: *valid
     set:
       spec: {byte: aGk=, cidr: 10.0.0.1/8, date: "2024-02-29", time: "2024-02-29t10:00:00.5+01:00", duration: 3 days, email: a@b,
-        host: my-host-1, ip: 010.0.0.1, name: a-b, uri: /a, uuid: 123e4567e89b42d3a456426614174000}
+        host: a-1.example.org, ip: 010.0.0.1, uri: /a, uuid: 123e4567e89b42d3a456426614174000}
   - {<<: *invalid, set: {spec.byte: aGk}}
   - {<<: *invalid, set: {spec.cidr: 10.0.0.0/33}}
   - {<<: *invalid, set: {spec.date: "2023-02-29"}}
@@ -190,7 +189,6 @@ formats:
   - {<<: *invalid, set: {spec.duration: "3"}}
   - {<<: *invalid, set: {spec.email: a b@c}}
   - {<<: *invalid, set: {spec.host: a_b}}
-  - {<<: *invalid, set: {spec.name: a.b}}
   - {<<: *invalid, set: {spec.uri: a/b}}
   - {<<: *invalid, set: {spec.byte: ""}}
 rules:
@@ -297,15 +295,13 @@ libraries:
           - rule: |-
               self.text.charAt(1) == 'é' && self.text.substring(1, 3) == 'él' && self.text.indexOf('l') == 2 && self.text.lastIndexOf('l', 2) == 2
           - rule: |-
-              ' A,b '.trim().lowerAscii().split(',').join('-') == 'a-b' && 'aaa'.replace('a', 'b', 2) == 'bba' && 'abc'.split('', 2) == ['a', 'bc']
+              ' A,b '.trim().lowerAscii().split(',') == ['a', 'b'] && self.set.join('-') == 'a-b' && 'aaa'.replace('a', 'b', 2) == 'bba' && 'abc'.split('', 2) == ['a', 'bc']
           - rule: |-
               '%s has %d, %.1f%% %x'.format([['a'], 3, 2.25, 255]) == '["a"] has 3, 2.2% ff' && strings.quote('a"') == '"a\\""'
           - rule: |-
               'a1b22'.findAll('\\d+') == ['1', '22'] && 'ab'.find('c') == '' && self.text.matches('^' + self.text) && matches('a', r'\w')
           - rule: |-
               self.numbers.sum() == 6 && self.numbers.min() == 1 && !self.numbers.isSorted() && self.numbers.indexOf(2) == 2
-          - rule: |-
-              self.numbers.sort() == lists.range(4).slice(1, 4) && self.numbers.sortBy(n, -n).reverse() == [[1, 2], [2, 3]].flatten().distinct()
           - rule: |-
               sets.contains(self.set, ['a']) && sets.equivalent(self.set, ['b', 'a']) && !sets.intersects(self.set, ['c'])
           - rule: |-

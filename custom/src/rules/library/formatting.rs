@@ -57,7 +57,7 @@ fn validate<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         "dns1035Label" => names::problem(NameForm::ServiceLabel, &text).map(String::from),
         "qualifiedName" => unless(names::is_label_key(&text)),
         "labelValue" => unless(names::is_label_value(&text)),
-        _ => unless(Format::named(name, false).is_some_and(|format| format.accepts(&text))),
+        _ => unless(Format::named(name).is_some_and(|format| format.accepts(&text))),
     };
     Ok(Val::optional(problem.map(|why| Val::list([Val::string(&why, meter)], meter)).transpose()?))
 }

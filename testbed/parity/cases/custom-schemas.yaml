@@ -275,7 +275,7 @@ libraries:
           - rule: |-
               self.at.getHours() == 9 && self.at.getHours('Asia/Tokyo') == 18 && self.at.getDate('-10:00') == 29 && self.at.getMonth() == 2
           - rule: |-
-              type(self.at) == google.protobuf.Timestamp && string(self.at - self.wait) == '2024-02-29T09:00:00Z'
+              type(self.at) == google.protobuf.Timestamp && self.at - self.wait == timestamp('2024-02-29T09:00:00Z')
           - rule: |-
               (self.absent == 'x' || true) && !(self.absent == 'x' && false) && [0, 1].exists(n, 1 / n == 1)
           - rule: |-

@@ -42,7 +42,14 @@ pub fn is_same_template(one: &Value, other: &Value) -> bool {
         defaults::apply_legacy("core.v1.PodTemplateSpec", &mut template);
         template
     };
-    one == other || complete(one) == complete(other)
+    one == other || (usual_changes(one).eq(usual_changes(other)) && complete(one) == complete(other))
+}
+
+/// The images and annotations, which have only one spelling and quickly tell most revisions of a template apart.
+fn usual_changes(template: &Value) -> impl Iterator<Item = &Value> {
+    let containers = template["spec"]["containers"].as_array().into_iter().flatten();
+    let annotations = template["metadata"]["annotations"].as_object().into_iter().flat_map(Map::values);
+    containers.map(|container| &container["image"]).chain(annotations)
 }
 
 /// Replaces each part of `new` that equals `canonical`, the canonical form of `stored`, with the stored part.

@@ -5,7 +5,7 @@
 //! object. Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let
 //! it run.
 
-mod tickets;
+pub(crate) mod tickets;
 
 use api::kinds::Kind;
 use api::quota::Meter;
@@ -18,12 +18,12 @@ use api::{Object, first_status, keys, limit_range};
 use raft_store::version;
 
 use crate::cache::Cached;
+use crate::pod_security;
 use crate::quota::{self, Census, Transition};
 pub use crate::step::admission::Request;
 use crate::step::{Context, Step, namespace_key};
 use crate::template::NewObject;
-use crate::{pod_security, volumes};
-pub(crate) use tickets::Admissions;
+use crate::volumes::class;
 
 /// The kinds that controllers charge to quotas.
 const CHARGED: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, ReplicaSet::KIND];
@@ -121,8 +121,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     });
     let writes: Vec<Transition<'_>> =
         earlier.chain([Transition { kind, old: None, new: Some(object) }]).collect();
-    let meter =
-        Meter { now: cx.now.wall, default_class: volumes::class::default(cx.cache).map(String::from) };
+    let meter = Meter { now: cx.now.wall, default_class: class::default(cx.cache).map(String::from) };
     let (mut census, mut charged) = (Census::new(cx.view, &meter, namespace), Vec::new());
     for (key, cached) in quotas {
         // The recorded usage includes planned writes, which a count of the store would miss.

@@ -5,6 +5,9 @@ use api::typed::ConditionStatus::True;
 use api::typed::{self, AnyObject, ConditionStatus, Time};
 use serde_json::Value;
 
+/// The condition of an owner that cannot create its pods.
+pub const REPLICA_FAILURE: &str = "ReplicaFailure";
+
 /// The desired state of a condition.
 #[derive(Debug, Clone, Copy)]
 pub struct Condition<'a> {

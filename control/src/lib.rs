@@ -70,7 +70,7 @@ pub use step::{EventRecord, Now};
 pub use volumes::class::LOCAL_PATH;
 pub use volumes::directory;
 
-use admission::Admissions;
+use admission::tickets::Admissions;
 use cache::{Cache, Cached};
 use draft::{Draft, InFlight};
 use key::ObjectKey;
@@ -159,6 +159,7 @@ impl Control {
         self.work_queue.queue.insert(Work::Rebalance);
         for (key, cached) in self.cache.all() {
             queue::on_change(&self.cache, key, None, Some(cached), &mut self.work_queue.queue);
+            definitions::on_change(&self.cache, cached, &mut self.work_queue.queue);
         }
     }
 
@@ -341,7 +342,10 @@ impl Control {
     fn on_change(&mut self, key: &ObjectKey, before: Option<&Cached>) {
         let (after, queue) = (self.cache.get(key), &mut self.work_queue.queue);
         queue::on_change(&self.cache, key, before, after, queue);
-        after.or(before).into_iter().for_each(|cached| self.admissions.on_change(cached, queue));
+        if let Some(cached) = after.or(before) {
+            definitions::on_change(&self.cache, cached, queue);
+            self.admissions.on_change(cached, queue);
+        }
     }
 
     /// Updates the cache from one key of the store.

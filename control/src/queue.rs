@@ -17,14 +17,14 @@ use api::typed::{
 };
 
 use super::cache::{Cache, Cached, has_labels, owner_uids};
+use super::conditions::REPLICA_FAILURE;
 use super::draft::InFlight;
 use super::job::markers;
 use super::key::{ObjectKey, Uid};
 use super::nodes;
 use super::pod::PodInfo;
-use super::replica_set::REPLICA_FAILURE;
 use super::step::namespace_key;
-use super::{api_service, balancers, conditions, default_objects, definitions, priority};
+use super::{api_service, balancers, conditions, default_objects, priority};
 
 /// One reconciliation to run. The variants are in order of priority: deleting pods comes before creating them, creating before
 /// scheduling, and status reports come last.
@@ -220,7 +220,6 @@ pub fn on_change(
         queue.extend(dependents.map(|(key, _)| Work::Collect(key.clone())));
     }
     queue_terminating_namespace(cache, &cached.object, queue);
-    definitions::on_change(cache, cached, queue);
 }
 
 fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {

@@ -12,7 +12,7 @@ use api::typed::{PodPhase, ReplicaSet, Workload};
 use jiff::Timestamp;
 
 use super::cache::{Cached, PodRef};
-use super::conditions::{self, Condition};
+use super::conditions::{self, Condition, REPLICA_FAILURE};
 use super::key::ObjectKey;
 pub use super::nodes::is_serving;
 use super::pod::PodInfo;
@@ -27,9 +27,6 @@ pub const MAX_UNSCHEDULED: i64 = if cfg!(test) { 500 } else { 5_000 };
 /// The minimum seconds that a new pod must be ready before an update deletes an old one. A pod that crashes at once can briefly
 /// appear ready.
 pub const MIN_READY_SECONDS: i64 = 2;
-
-/// The condition of an owner that cannot create its pods.
-pub const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// The pod counts of an owner.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

@@ -144,7 +144,9 @@ fn is_replaced(pod: &Object) -> bool {
     let mut owners = pod.meta().owner_references();
     owners.any(|owner| {
         owner.is_controller()
-            && matches!(owner.kind(), "ReplicaSet" | "ReplicationController" | "StatefulSet" | "Job")
+            && (owner.replicating_kind().is_some()
+                || owner.is(api::typed::StatefulSet::KIND)
+                || owner.is(api::typed::Job::KIND))
     })
 }
 

@@ -18,7 +18,8 @@ pub fn merge_string_data(object: &mut Object) {
 }
 
 pub fn is_token_secret(object: &Object) -> bool {
-    object.kind() == Secret::KIND.kind && Secret::of(object).type_() == SECRET_TYPE
+    (object.api_version(), object.kind()) == ("v1", Secret::KIND.kind)
+        && Secret::of(object).type_() == SECRET_TYPE
 }
 
 /// The token of a token Secret, unless it is empty.

@@ -6,8 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::rolling::Bounds;
 use super::{Rollout, rollback};
+use crate::conditions::REPLICA_FAILURE;
 use crate::conditions::{self, Condition};
-use crate::replica_set::REPLICA_FAILURE;
 use crate::step::Step;
 
 /// Reasons of the `Progressing` condition.

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::fixture::{Fixture, deployment};
 use crate::admission::Request;
 use crate::conditions;
+use crate::conditions::REPLICA_FAILURE;
 use crate::forecast::Forecaster;
-use crate::replica_set::REPLICA_FAILURE;
 
 const KINDS: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
 

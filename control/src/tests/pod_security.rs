@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
 use crate::conditions;
-use crate::replica_set::REPLICA_FAILURE;
+use crate::conditions::REPLICA_FAILURE;
 
 const KINDS: [&str; 5] = ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
 

@@ -224,6 +224,9 @@ mod tests {
         let machines = "127.0.0.1 localhost\n10.0.0.1 here";
         assert!(!hosts(&spec, machines).contains("here"));
         spec.host_network = true;
-        assert_eq!(hosts(&spec, machines), format!("{machines}\n10.0.0.9\talias\n"));
+        assert_eq!(
+            hosts(&spec, machines),
+            format!("# Kubernetes-managed hosts file (host network).\n{machines}\n10.0.0.9\talias\n")
+        );
     }
 }

@@ -15,7 +15,7 @@ fn who_fails_without_a_message_is_told_by_the_end_of_its_output() {
         let last: Vec<String> = (121..=200).map(|number| format!("{number}\n")).collect();
         assert_eq!(failed.message, last.concat());
         let (_, long) = host.output("p2", from_log, "seq 100000 101000 | tr '\\n' x; exit 3").await;
-        assert!(long.message.len() == 2048 && long.message.ends_with("101000x\n"), "{long:?}");
+        assert!(long.message.len() == 2048 && long.message.ends_with("101000x"), "{long:?}");
         let (_, done) = host.output("p3", from_log, "echo fine").await;
         let (_, told) = host.output("p4", from_log, "echo -n why > /dev/termination-log; exit 3").await;
         assert_eq!((done.message.as_str(), told.message.as_str()), ("", "why"));

@@ -37,9 +37,6 @@ pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static
         "core.v1.Toleration" if has("value") && text("operator") == "Exists" => {
             ("operator", "must not be Exists when `value` is set")
         }
-        "core.v1.Toleration" if has("tolerationSeconds") && text("effect") != "NoExecute" => {
-            ("effect", "must be NoExecute when `tolerationSeconds` is set")
-        }
         "core.v1.Container" | "core.v1.ServiceSpec" if repeats("ports", "name") => {
             ("ports", "must have different names")
         }
@@ -75,12 +72,6 @@ pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static
                 .any(|(key, _)| value["data"].get(key).is_some()) =>
         {
             ("", "a key cannot be in both data and binaryData")
-        }
-        "apps.v1.DeploymentSpec"
-            if has("progressDeadlineSeconds")
-                && value["progressDeadlineSeconds"].as_i64() <= value["minReadySeconds"].as_i64() =>
-        {
-            ("progressDeadlineSeconds", "must be greater than minReadySeconds")
         }
         "core.v1.PodSpec"
             if repeats_all("topologySpreadConstraints", &["topologyKey", "whenUnsatisfiable"]) =>

@@ -181,7 +181,7 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     assert_eq!(world.api(1).post(MAPS, &map("a")).unwrap()["data"]["added"], "yes");
     for (broken, error) in [
         (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
-        (hook("huge"), "length limit exceeded"),
+        (with(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
         (hook("other-uid"), "response.uid"),
         (at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
     ] {

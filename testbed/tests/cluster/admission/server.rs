@@ -126,7 +126,9 @@ impl Server {
                 None => return Some(()),
             },
         };
-        let text = response.to_string();
+        // Serializing this much takes seconds in a debug build.
+        let padding = " ".repeat(if target.starts_with("/huge") { 9 << 20 } else { 0 });
+        let text = response.to_string() + &padding;
         let message = format!(
             "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{text}",
             text.len()
@@ -150,9 +152,6 @@ impl Server {
             "/add" => add("/data/added", json!("yes")),
             "/two" => add("/spec/replicas", json!(2)),
             "/broken" => add("/data", json!(1)),
-            "/huge" => {
-                return Some(json!({"uid": request["uid"], "allowed": true, "padding": "x".repeat(9 << 20)}));
-            }
             "/other-uid" => return Some(json!({"uid": "other", "allowed": true})),
             "/deny" => {
                 let status = json!({"code": 403, "message": "not here"});

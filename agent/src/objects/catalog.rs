@@ -109,6 +109,6 @@ pub async fn compute<T: Send + 'static>(
     static JOBS: Semaphore = Semaphore::const_new(CONCURRENT_JOBS);
     // The job keeps its permit even if the client disconnects.
     let permit = JOBS.acquire().await;
-    let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+    let done = crate::clock::blocking(move || (work(), permit).0).await;
     done.map_err(|error| ApiError::Internal(error.to_string()))?
 }

@@ -20,11 +20,11 @@ pub enum Place {
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum Unreachable {
     #[error("service {0} not found")]
-    NoService(String),
+    Service(String),
     #[error("service {0} has no TCP port {1}")]
-    NoPort(String, u16),
+    Port(String, u16),
     #[error("service {0} has no ready endpoints")]
-    NoEndpoints(String),
+    Endpoints(String),
 }
 
 impl Place {
@@ -58,7 +58,7 @@ impl Place {
         let id = format!("{namespace}/{name}");
         let service =
             view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
-        let service = service.ok_or_else(|| Unreachable::NoService(id.clone()))?;
+        let service = service.ok_or_else(|| Unreachable::Service(id.clone()))?;
         let spec = Service::of(&service).spec();
         if spec.type_() == ServiceType::ExternalName {
             return Ok(vec![(spec.external_name().into(), port)]);
@@ -66,7 +66,7 @@ impl Place {
         let mut ports = spec.ports().filter(|one| one.protocol().or(Protocol::TCP) == Protocol::TCP);
         let port_name = ports
             .find(|one| one.port() == i64::from(port))
-            .ok_or_else(|| Unreachable::NoPort(id.clone(), port))?
+            .ok_or_else(|| Unreachable::Port(id.clone(), port))?
             .name();
         let prefix = keys::prefix(EndpointSlice::KIND, Some(namespace));
         let entries = view.prefix(prefix.as_bytes(), None);
@@ -85,7 +85,7 @@ impl Place {
             );
         }
         let first =
-            clock::random_u64().checked_rem(addresses.len() as u64).ok_or(Unreachable::NoEndpoints(id))?;
+            clock::random_u64().checked_rem(addresses.len() as u64).ok_or(Unreachable::Endpoints(id))?;
         addresses.rotate_left(first as usize);
         Ok(addresses)
     }

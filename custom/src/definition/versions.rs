@@ -13,6 +13,9 @@ const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string
 const COLUMN_FORMATS: [&str; 8] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 
+/// Checks one part of a version, given the part's path.
+type Check = fn(Version<'_>, &str, &mut Vec<Cause>);
+
 fn schema(version: Version<'_>) -> &Value {
     &version.schema().json()["openAPIV3Schema"]
 }
@@ -55,7 +58,7 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
         } else if let Some(at) = place("schema", "validation").filter(|_| !is_stored(schema(version))) {
             causes.extend(Schema::check(schema(version), &format!("{at}.openAPIV3Schema")));
         }
-        let parts: [(&str, fn(Version<'_>, &str, &mut Vec<Cause>)); 3] = [
+        let parts: [(&str, Check); 3] = [
             ("subresources", check_scale),
             ("additionalPrinterColumns", check_columns),
             ("selectableFields", check_fields),

@@ -114,7 +114,7 @@ fn check_branch(branch: &Value, skip_any_of: bool, path: &Path, causes: &mut Cau
         if edge == Edge::Property("metadata") {
             causes.forbidden(path, why);
         }
-        if !matches!(edge, Edge::Additional) && !(skip_any_of && matches!(edge, Edge::Branch("anyOf", _))) {
+        if !(matches!(edge, Edge::Additional) || (skip_any_of && matches!(edge, Edge::Branch("anyOf", _)))) {
             check_branch(child, false, path, causes);
         }
     });

@@ -93,9 +93,9 @@ async fn check(
 ) -> Option<Duration> {
     let (reason, message) = match peer(&service, credential).place.addresses(view) {
         _ if !is_forwarded(objects, view, &service) => ("Local", "skein serves this API itself".into()),
-        Err(why @ Unreachable::NoService(_)) => ("ServiceNotFound", why.to_string()),
-        Err(why @ Unreachable::NoPort(..)) => ("ServicePortError", why.to_string()),
-        Err(why @ Unreachable::NoEndpoints(_)) => ("MissingEndpoints", why.to_string()),
+        Err(why @ Unreachable::Service(_)) => ("ServiceNotFound", why.to_string()),
+        Err(why @ Unreachable::Port(..)) => ("ServicePortError", why.to_string()),
+        Err(why @ Unreachable::Endpoints(_)) => ("MissingEndpoints", why.to_string()),
         Ok(_) => match discovery::fetch(&objects.store, credential, &service, PROBE_TIMEOUT).await {
             Ok(_) => ("Passed", "all checks passed".into()),
             Err(why) => ("FailedDiscoveryCheck", why),

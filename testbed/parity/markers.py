@@ -13,9 +13,11 @@ SCHEMAS = Path(__file__).resolve().parents[2] / "api/schema"
 def differences(reference: Server) -> Iterator[str]:
     """Types and fields that the reference's version lacks are skipped."""
 
-    def read(path: str) -> Any:
+    def read(path: str) -> dict[str, Any]:
         body = reference.send(Request("GET", path))["body"]
-        return json.loads(body) if isinstance(body, str) else body
+        document = json.loads(body) if isinstance(body, str) else body
+        assert isinstance(document, dict)
+        return document
 
     documents = [read(f"/openapi/v3/{path}") for path in read("/openapi/v3")["paths"] if "/v" in path]
     schemas = (document.get("components", {}).get("schemas", {}) for document in documents)

@@ -96,3 +96,12 @@
   differences: |
     generated/daemon-set#*type='OnDelete' body.spec.updateStrategy.rollingUpdate.maxSurge: absent != 0
     generated/csi-driver#* body.metadata.generation: null != 1
+
+- reason: The resource names of a LimitRange are not validated.
+  differences: |
+    generated/limit-range#*{'a':* status: 20* != 422
+    generated/limit-range#*'Not/valid/!':* status: 20* != 422
+
+- reason: A custom object whose last label an apply removes keeps an empty map of labels.
+  differences: |
+    sequences/widget-* body.metadata.labels: {} != null

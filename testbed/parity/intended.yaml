@@ -231,6 +231,7 @@
 - reason: An update that only writes an empty list or map in place of an absent one changes nothing.
   differences: |
     generated/network-policy#*=[] body.metadata.generation: 1 != 2
+    generated/mutating-webhook#*=[] body.metadata.generation: 1 != 2
     generated/storage-class#*:parameters={} status: 200 != 422
     generated/autoscaler#*.policies=[] status: 20* != 422
     generated/pod#*:spec.affinity={} status: 200 != 422

@@ -20,6 +20,13 @@ async def create(config_map):
         assert response.status in (201, 409), await response.text()
 
 
+@kopf.on.startup()
+def configure(settings, **_):
+    # A connection to a node that has lost power is never closed. By default, kopf waits five minutes for a response on it.
+    settings.networking.request_timeout = 5
+    settings.watching.client_timeout = 10
+
+
 @kopf.on.create("greetings", backoff=1)
 async def created(name, spec, **_):
     config_map = {"metadata": {"name": name}, "data": {"text": spec["text"]}}

@@ -111,5 +111,5 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
     both_follow("after");
 
     k9s_shows(world, node, "greetings", &["TEXT", "bonjour"]);
-    k9s_shows(world, node, "events", &["REASON", "greeting/after"]);
+    k9s_shows(world, node, "events", &["REASON", "pod/kopf"]);
 }

@@ -6,6 +6,7 @@ mod diagnosis;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -120,10 +121,17 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
         socket.recv(&mut response).await?;
         io::Result::Ok(response)
     };
-    let response = with_retries(|| async { attempt().await.ok() }).await.ok_or(DnsFailure::NoResponse)?;
-    // The header has the ID, the response code and the number of answers (RFC 1035, 4.1.1).
-    let has_answer = response[..2] == id && response[3] & 0x0f == 0 && response[6..8] != [0, 0];
-    has_answer.then_some(()).ok_or(DnsFailure::NoAnswer)
+    // Right after this agent starts, another node may answer for it, and an older one does not know the name.
+    let has_responded = AtomicBool::new(false);
+    let answered = with_retries(|| async {
+        let response = attempt().await.ok()?;
+        has_responded.store(true, Relaxed);
+        // The header has the ID, the response code and the number of answers (RFC 1035, 4.1.1).
+        (response[..2] == id && response[3] & 0x0f == 0 && response[6..8] != [0, 0]).then_some(())
+    });
+    answered.await.ok_or_else(|| {
+        if has_responded.load(Relaxed) { DnsFailure::NoAnswer } else { DnsFailure::NoResponse }
+    })
 }
 
 /// A recursive query for the name's IPv4 addresses.

@@ -65,9 +65,15 @@ impl Document {
             ApiError::BadRequest(format!("the body is not valid {kind}: {error}"))
         };
         match media_type {
-            "" | "application/json" | "text/json" => {
-                Document::from_json(bytes).map_err(|error| bad("JSON", &error))
-            }
+            "" | "application/json" | "text/json" => Document::from_json(bytes).map_err(|error| match error
+                .to_string()
+                .starts_with("recursion limit")
+            {
+                true => {
+                    ApiError::BadRequest("the body is nested too deeply: use fewer than 128 levels".into())
+                }
+                false => bad("JSON", &error),
+            }),
             "application/yaml" => {
                 let text = std::str::from_utf8(bytes).map_err(|error| bad("YAML", &error))?;
                 let first = yaml::read(text).into_iter().next();
@@ -210,6 +216,13 @@ mod tests {
             (yaml.value, yaml.repeated),
             (json!({"spec": {"replicas": 2}}), vec!["spec.replicas".into()])
         );
+    }
+
+    #[test]
+    fn valid_json_that_is_too_deep_is_refused_with_the_limit() {
+        let read = |depth| Document::from_body("", ("[".repeat(depth) + &"]".repeat(depth)).as_bytes());
+        assert!(read(127).is_ok());
+        assert!(read(128).unwrap_err().to_string().contains("fewer than 128 levels"));
     }
 
     #[test]

@@ -78,7 +78,7 @@ impl Schema {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the thread only provides a stack, and is joined at once")]
+#[expect(clippy::disallowed_methods, reason = "the thread only provides a stack, and is joined at once")]
 pub(crate) fn on_large_stack(work: impl FnOnce() -> Vec<Cause> + Send) -> Vec<Cause> {
     let failed = |why: String| {
         let message = format!("Internal error: {why}");

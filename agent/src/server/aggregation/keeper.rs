@@ -11,13 +11,13 @@ use serde_json::json;
 use super::{discovery, is_forwarded, peer};
 use crate::clock;
 use crate::identity::credential::Credential;
+use crate::identity::roster::PREFIX as MEMBERS;
 use crate::objects::Objects;
 use crate::store::{TransactionBuilder, decode_object};
 use crate::webhooks::Unreachable;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
-const MEMBERS: &str = "m/";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time until the next check, while all servers are available and while one is not.
 const INTERVAL: Duration = Duration::from_secs(10);

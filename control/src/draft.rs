@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::typed::Job;
 use raft_store::{Compare, Expect, Key, Op, Revision, Transaction, Value};
 
 use super::cache::Cache;
@@ -122,6 +123,15 @@ impl Draft {
         let mut planned =
             created.filter_map(|(key, _)| self.groups.get(self.group_by_key.get(key)?)?.writes.get(key));
         planned.any(|planned| planned.base.is_some() && planned.value.is_none())
+    }
+
+    /// Whether a step deletes a Job that this draft updates. It must wait, or watchers would never see the Job's result.
+    pub fn hides_result(&self, step: &Step, cache: &Cache) -> bool {
+        let mut deleted = step.writes.iter().filter(|(_, write)| write.object.is_none());
+        deleted.any(|(key, _)| {
+            self.group_by_key.contains_key(key)
+                && cache.get(key).is_some_and(|cached| cached.kind == Job::KIND)
+        })
     }
 
     /// Adds a step, before it is applied to the cache. It joins the groups that wrote the keys that it writes or reads.

@@ -311,7 +311,9 @@ impl Control {
         }
         ownership::record(&mut step, &self.cache, now.wall);
         self.admissions.note(work, &mut step.admission);
-        let is_blocked = self.pending_writes.conflicts_with(&step) || draft.recreates(&step);
+        let is_blocked = self.pending_writes.conflicts_with(&step)
+            || draft.recreates(&step)
+            || draft.hides_result(&step, &self.cache);
         queue::delays::track(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
         if step.writes.is_empty() && step.raw_deletes.is_empty() {
             return false;

@@ -170,3 +170,23 @@ fn a_finished_job_is_deleted_after_its_ttl() {
     fixture.converge();
     assert!(fixture.get("Job", "j").is_none() && fixture.list("Pod").is_empty());
 }
+
+#[test]
+fn watchers_see_the_result_of_a_job_that_is_deleted_at_once() {
+    for (phase, condition) in [("Succeeded", "Complete"), ("Failed", "Failed")] {
+        let mut fixture = Fixture::new(&["a"]);
+        job(&mut fixture, json!({"ttlSecondsAfterFinished": 0, "backoffLimit": 0}));
+        let began = fixture.view().revision();
+        finish_all(&mut fixture, phase);
+        fixture.converge();
+        assert!(fixture.get("Job", "j").is_none());
+        let view = fixture.view();
+        let changes =
+            view.changes(began).unwrap().filter(|change| change.key().starts_with(b"o/batch/jobs/"));
+        let last = changes.filter_map(|change| change.before.as_ref()).last().unwrap();
+        assert!(
+            crate::conditions::is_true(&api::Object::from_slice(last.value()).unwrap(), condition),
+            "{phase}"
+        );
+    }
+}

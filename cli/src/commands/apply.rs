@@ -71,6 +71,15 @@ fn plain(object: &Object) -> Value {
     plain
 }
 
+/// A null in a patch deletes its field, so the patch leaves out the nulls that the object should keep.
+fn keep_nulls(patch: &mut Value, wanted: &Value, live: &Value) {
+    let Some(fields) = patch.as_object_mut() else { return };
+    fields.retain(|key, value| {
+        keep_nulls(value, &wanted[key], &live[key]);
+        [wanted, live].iter().any(|object| object.get(key) != Some(&Value::Null))
+    });
+}
+
 /// The patch from the last applied document to the new one. The patch also records the new one.
 fn patch(kind: &Kind, last: &Value, plain: &Value) -> Value {
     // If all annotations are omitted, delete them individually: the map must remain to hold the last-applied
@@ -262,7 +271,9 @@ impl Applier {
                     let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
                     let last =
                         last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
-                    (Method::PATCH, path, patch_media_type(kind), patch(kind, &last, &plain))
+                    let mut patch = patch(kind, &last, &plain);
+                    keep_nulls(&mut patch, &plain, live);
+                    (Method::PATCH, path, patch_media_type(kind), patch)
                 }
             };
             client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
@@ -278,6 +289,15 @@ impl Applier {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unchanged_null_is_not_deleted() {
+        let wanted = json!({"spec": {"kept": null, "cleared": null}});
+        let live = json!({"spec": {"kept": null, "cleared": 1, "removed": null}});
+        let mut patch = json!({"spec": {"kept": null, "cleared": null, "removed": null}});
+        keep_nulls(&mut patch, &wanted, &live);
+        assert_eq!(patch, json!({"spec": {"cleared": null, "removed": null}}));
+    }
 
     #[test]
     fn omitted_annotations_are_deleted_and_last_applied_is_kept() {

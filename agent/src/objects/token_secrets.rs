@@ -185,8 +185,9 @@ mod tests {
         ] {
             let metadata = json!({"namespace": "n", "name": "s", "annotations": {UID_ANNOTATION: annotated}});
             let data = json!({"token": STANDARD.encode(token)});
-            let secret =
-                Object(json!({"kind": "Secret", "type": SECRET_TYPE, "metadata": metadata, "data": data}));
+            let secret = Object(
+                json!({"apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE, "metadata": metadata, "data": data}),
+            );
             let found = decide(&secret, current.map(account).as_ref(), &key.public());
             assert_eq!(found, expected, "{annotated:?} {current:?}");
         }

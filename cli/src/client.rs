@@ -236,17 +236,7 @@ impl Client {
 
     /// Waits for a restarting agent, for example during an upgrade.
     pub async fn wait_for_agent(&self) -> Result<(), ClientError> {
-        let began = agent::clock::monotonic();
-        loop {
-            match self.get("/version").await {
-                Err(ClientError::NoAgent { .. } | ClientError::Unreachable(_) | ClientError::Broken(_))
-                    if agent::clock::monotonic().duration_since(began) < RESTART =>
-                {
-                    tokio::time::sleep(PAUSE).await
-                }
-                answer => return answer.map(drop),
-            }
-        }
+        across_restart(|| self.get("/version")).await.map(drop)
     }
 
     /// Upgrades a connection to another protocol.
@@ -346,6 +336,26 @@ impl Client {
     pub async fn stream(&self, path: &str, accept: &str) -> Result<Incoming, ClientError> {
         let make = || build(Method::GET, path).header(ACCEPT, accept).body(full(Vec::new()));
         Ok(self.send_patiently(make).await?.into_body())
+    }
+}
+
+/// Repeats a read until a restarting agent answers it. An agent that is stopping may answer one request and drop
+/// the next, so waiting for it beforehand is not enough.
+pub async fn across_restart<T, F: Future<Output = Result<T, ClientError>>>(
+    read: impl Fn() -> F,
+) -> Result<T, ClientError> {
+    let began = agent::clock::monotonic();
+    loop {
+        match read().await {
+            Err(error)
+                if (error.is_unreachable()
+                    || matches!(error, ClientError::Broken(_) | ClientError::Starting(_)))
+                    && agent::clock::monotonic().duration_since(began) < RESTART =>
+            {
+                tokio::time::sleep(PAUSE).await
+            }
+            answer => return answer,
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::jsonpath::Path;
 use super::{CommandError, Scope, resources};
-use crate::client::{Client, ClientError, Lines, escape};
+use crate::client::{Client, ClientError, Lines, across_restart, escape};
 use crate::output::{self, Format};
 use shape::Shape;
 
@@ -278,8 +278,8 @@ impl Get {
         while !output::has_ended() {
             let Some(event) = lines.next().await else {
                 // The agent may have restarted.
-                client.wait_for_agent().await?;
-                lines = Lines::new(client.stream(&path(&since), accept).await?);
+                let path = path(&since);
+                lines = Lines::new(across_restart(|| client.stream(&path, accept)).await?);
                 continue;
             };
             let mut object = event["object"].clone();

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::durations::seconds;
 use super::{CommandError, Scope, lookup, pods, resources};
-use crate::client::{Client, Lines, escape};
+use crate::client::{Client, Lines, across_restart, escape};
 use crate::output;
 use progress::{Progress, Rollback};
 use versions::Version;
@@ -229,8 +229,7 @@ impl Workload {
             };
             let Some(event) = next.filter(|event| event["type"] != "ERROR") else {
                 // The agent may have restarted.
-                client.wait_for_agent().await?;
-                lines = Lines::new(client.stream(&path, "application/json").await?);
+                lines = Lines::new(across_restart(|| client.stream(&path, "application/json")).await?);
                 continue;
             };
             if event["type"] == "DELETED" {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::NOTHING_RAN;
-use crate::client::{Client, ClientError, Lines, escape, start};
+use crate::client::{Client, ClientError, Lines, across_restart, escape, start};
 use crate::commands::{CommandError, containers, exec, resources};
 use crate::output;
 
@@ -48,7 +48,7 @@ async fn watch(client: &Client, pod: &Object) -> Result<Lines, CommandError> {
         escape(&format!("metadata.name={}", pod.name())),
         pod.text("/metadata/resourceVersion")
     );
-    Ok(Lines::new(client.stream(&path, "application/json").await?))
+    Ok(Lines::new(across_restart(|| client.stream(&path, "application/json")).await?))
 }
 
 impl<'a> StatusWatch<'a> {
@@ -74,10 +74,10 @@ impl<'a> StatusWatch<'a> {
 
     async fn reconnect(&mut self) -> Result<Status, CommandError> {
         tokio::time::sleep(RETRY_INTERVAL).await;
-        self.client.wait_for_agent().await?;
         // The pod's resource version may be too old to start a watch from.
         self.lines = watch(self.client, &self.pod.clone().without_resource_version()).await?;
-        match self.client.get(&self.path()?).await {
+        let path = self.path()?;
+        match across_restart(|| self.client.get(&path)).await {
             Err(error) if error.code() == Some(404) => return Ok(Status::Removed),
             pod => self.pod = Object(pod?),
         }

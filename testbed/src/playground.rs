@@ -98,6 +98,14 @@ pub fn program() -> String {
     name.map_or("testbed".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
+/// A reader such as `head` may close the pipe early.
+fn print(text: &str) -> io::Result<()> {
+    match io::Write::write_all(&mut io::stdout(), text.as_bytes()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
+}
+
 pub fn run(action: Action) -> io::Result<()> {
     match action {
         Action::Up { nodes, driver, allow_pulls, bare, system: systems, place } => {
@@ -116,12 +124,12 @@ pub fn run(action: Action) -> io::Result<()> {
             place.up(&Launch { config, bare })?;
         }
         Action::Status { output: Format::Text, place } => {
-            print!("{}", place.ask::<Status>(&Request::Status)?)
+            print(&place.ask::<Status>(&Request::Status)?.to_string())?;
         }
         Action::Status { output: Format::Json, place } => {
-            println!("{}", serde_json::to_string_pretty(&place.ask::<Status>(&Request::Status)?)?);
+            print(&(serde_json::to_string_pretty(&place.ask::<Status>(&Request::Status)?)? + "\n"))?;
         }
-        Action::Kubeconfig(place) => print!("{}", place.ask::<String>(&Request::Kubeconfig)?),
+        Action::Kubeconfig(place) => print(&place.ask::<String>(&Request::Kubeconfig)?)?,
         Action::Shell { host, command, place } => {
             let argv = place.shell(host, command)?;
             let (program, args) = argv.split_first().ok_or(io::ErrorKind::InvalidData)?;

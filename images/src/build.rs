@@ -3,6 +3,7 @@
 //!
 //! All calls block. Running containers and accessing the cluster are delegated to a [`Machine`].
 
+mod contexts;
 mod copy;
 mod draft;
 mod run;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use crate::dockerfile::LineError;
+pub use contexts::unpack_context;
 pub use draft::Draft;
 pub use run::{Mount, Run, Source};
 pub use sources::Sums;
@@ -97,6 +99,9 @@ pub fn build(
         build.built.insert(*index, draft.clone());
     }
     wish.labels.iter().for_each(|(name, value)| draft.insert("Labels", name, json!(value)));
+    if let Some(path) = &wish.export {
+        build.export(&draft, Path::new(path)).map_err(|error| LineError { line: 0, why: format!("--output: {error}") })?;
+    }
     draft.seal(store).map_err(whole)
 }
 
@@ -142,6 +147,7 @@ impl Build<'_> {
     }
 
     fn step(&self, draft: &mut Draft, step: &Instruction) -> Result<(), StepError> {
+        step.check_supported()?;
         let scope = draft.scope(step.escape);
         let made = match step.keyword {
             "RUN" => Some(self.run(draft, step, &scope)?),
@@ -163,6 +169,7 @@ impl Build<'_> {
         match base {
             Base::Scratch => Ok(Draft::default()),
             Base::Image(name) => Draft::of(self.store, &self.machine.image(name)?),
+            Base::Directory(path) => self.draft_of_directory(path),
             Base::Stage(index) => {
                 Ok(self.built.get(index).ok_or("that stage has not been built yet".to_string())?.clone())
             }
@@ -178,7 +185,16 @@ impl Build<'_> {
 
     /// The files that `--from` refers to, or the build context without it.
     fn files_from(&self, from: Option<&str>) -> Result<Node, StepError> {
-        from.map_or(Ok(self.context.clone()), |from| self.files(&self.draft(&self.recipe.named(from))?))
+        match from.map(|from| self.recipe.named(from)) {
+            None => Ok(self.context.clone()),
+            Some(Base::Directory(path)) => contexts::root(&path),
+            Some(base) => self.files(&self.draft(&base)?),
+        }
+    }
+
+    /// Files from an image or a stage keep their owners, and those from a context become root's.
+    fn keeps_owners(&self, from: Option<&str>) -> bool {
+        from.is_some_and(|from| !matches!(self.recipe.named(from), Base::Directory(_)))
     }
 
     /// Runs a step or takes its result from the cache. The key covers the layers so far and `inputs`, which

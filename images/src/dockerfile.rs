@@ -29,6 +29,9 @@ const KEYWORDS: [(&str, &[&str]); 18] = [
     ("WORKDIR", &[]),
 ];
 
+/// Flags of Docker's that are refused only in a stage that is built.
+const UNSUPPORTED: [(&str, &str); 3] = [("ADD", "keep-git-dir"), ("RUN", "security"), ("RUN", "device")];
+
 /// What is wrong, and in which line; 0 where it is none's fault.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
@@ -115,7 +118,7 @@ impl Instruction {
         while !known.is_empty() && rest.starts_with("--") {
             let (flag, after) = words::first(&rest[2..], escape);
             let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
-            if !known.contains(&name) {
+            if !known.contains(&name) && !UNSUPPORTED.contains(&(keyword, name)) {
                 return Err(format!(
                     "{keyword} does not support --{name}; supported flags: --{}",
                     known.join(", --")
@@ -131,6 +134,11 @@ impl Instruction {
         let openers = words::split(rest, escape).into_iter().filter(|_| has_heredocs).filter_map(opener);
         let heredocs = openers.map(|opener| Heredoc::read(opener, below)).collect::<Result<_, _>>()?;
         Ok(Instruction { line, keyword, flags, rest: rest.into(), heredocs, text: text.into(), escape })
+    }
+
+    pub fn check_supported(&self) -> Result<(), String> {
+        let found = self.flags.iter().find(|(name, _)| UNSUPPORTED.contains(&(self.keyword, name)));
+        found.map_or(Ok(()), |(name, _)| Err(format!("{} does not support --{name}: remove the flag", self.keyword)))
     }
 
     /// The values of a flag.

@@ -44,7 +44,9 @@ pub async fn run(
 ) -> Result<Digest, LineError> {
     let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, why: error.to_string() };
     let _building = builder.images.building.read().await;
-    let host = Host { builder: builder.clone(), network: request.network, lines, tasks: Handle::current() };
+    // Files that are exported need no image, unless it was given a name.
+    let is_kept = request.options.export.is_none() || !request.tags.is_empty();
+    let host = Host { builder: builder.clone(), network: request.network, hosts: request.hosts, lines, tasks: Handle::current() };
     let building = clock::blocking(move || {
         let built = images::build::build(
             &request.options,
@@ -52,11 +54,16 @@ pub async fn run(
             &host.builder.images.sums,
             &host,
         )?;
-        host.tell(BuildEvent::Step("replicating the image in the cluster".into()))
-            .map_err(|error| build_error(&error))?;
+        if is_kept {
+            host.tell(BuildEvent::Step("replicating the image in the cluster".into()))
+                .map_err(|error| build_error(&error))?;
+        }
         Ok(built)
     });
     let built = building.await.map_err(|error| build_error(&error))??;
+    if !is_kept {
+        return Ok(built.manifest);
+    }
     record(&builder.images, &built, &request.tags).await.map_err(|error| build_error(&error))
 }
 
@@ -73,6 +80,7 @@ async fn record(images: &Images, image: &Loaded, tags: &[String]) -> Result<Dige
 struct Host {
     builder: Arc<Builder>,
     network: Option<String>,
+    hosts: Vec<(String, String)>,
     lines: Sender<Bytes>,
     tasks: Handle,
 }

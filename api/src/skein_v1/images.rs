@@ -107,6 +107,9 @@ pub struct BuildRequest {
     pub tags: Vec<String>,
     /// The network of the RUN steps: its name, `host` or `none`.
     pub network: Option<String>,
+    /// Entries for `/etc/hosts` in the RUN steps: a name, and an address or `host-gateway`.
+    #[serde(default)]
+    pub hosts: Vec<(String, String)>,
 }
 
 /// The inputs of a build.
@@ -124,6 +127,10 @@ pub struct BuildOptions {
     pub secrets: BTreeMap<String, Vec<u8>>,
     pub target: Option<String>,
     pub no_cache: bool,
+    /// What a name in `FROM` or `--from` stands for: the path of a directory, or `docker-image://IMAGE`.
+    pub contexts: BTreeMap<String, String>,
+    /// The path of an existing file, to which the image's files are written as a tar archive.
+    pub export: Option<String>,
 }
 
 /// Response of `POST build-plan`, and the last line of `POST build`. Both have status 200.

@@ -3,6 +3,8 @@
 //! Resolves the context, build arguments and secrets, and pulls base images with the user's credentials. The agent runs
 //! the build.
 
+mod context;
+mod destination;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -20,6 +22,8 @@ use serde_json::json;
 use super::{CommandError, images};
 use crate::client::{self, Client, Lines};
 use crate::output;
+use context::Context;
+use destination::{Destination, Kind};
 use progress::{Progress, Style};
 
 /// The size limit of a Dockerfile, a `.dockerignore` or a secret.
@@ -29,9 +33,19 @@ const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub struct Build {
-    /// Build context directory; '-' reads the Dockerfile from standard input and uses no context.
-    #[arg(value_name = "DIRECTORY")]
-    context: PathBuf,
+    /// Build context: a directory, a Git URL, a tar archive or its URL, or '-' for an archive or a
+    /// Dockerfile on standard input.
+    #[arg(value_name = "CONTEXT")]
+    context: String,
+    /// Another context for FROM and --from: NAME=CONTEXT, or NAME=docker-image://IMAGE.
+    #[arg(long, value_name = "NAMED")]
+    build_context: Vec<String>,
+    /// Write the result's files to a directory, or use type=tar|docker|oci,dest=FILE.
+    #[arg(short, long, value_parser = destination::parse)]
+    output: Option<Destination>,
+    /// Add an entry to /etc/hosts for RUN instructions: NAME:ADDRESS or NAME:host-gateway.
+    #[arg(long, value_name = "HOST", value_parser = host_entry)]
+    add_host: Vec<(String, String)>,
     /// Name of the image, as NAME:TAG (repeatable).
     #[arg(short, long)]
     tag: Vec<String>,
@@ -74,9 +88,15 @@ pub struct Build {
     /// Target platform; only this node's platform is supported.
     #[arg(long, value_parser = own_platform)]
     platform: Option<String>,
-    /// Accepted for Docker compatibility; has no effect.
-    #[arg(long, aliases = ["force-rm", "load", "layers"], hide = true, action = clap::ArgAction::Count)]
-    rm: u8,
+    /// Accepted for Docker compatibility: the image is always loaded, and the containers of steps are always removed.
+    #[arg(long, aliases = ["force-rm", "load", "layers"], hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    rm: Vec<bool>,
+    /// Accepted for Docker compatibility: images have no attestations.
+    #[arg(long, alias = "sbom", hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    provenance: Vec<String>,
+    /// Accepted for Docker compatibility: the cluster has its own cache.
+    #[arg(long, alias = "cache-to", hide = true)]
+    cache_from: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -102,6 +122,13 @@ fn own_platform(platform: &str) -> Result<String, String> {
     }
 }
 
+fn host_entry(text: &str) -> Result<(String, String), String> {
+    let entry = text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']'])));
+    let is_address = |text: &str| text == "host-gateway" || text.parse::<std::net::IpAddr>().is_ok();
+    let entry = entry.filter(|(name, address)| api::network::is_name(name) && is_address(address));
+    entry.map(|(name, address)| (name.into(), address.into())).ok_or("use NAME:ADDRESS or NAME:host-gateway".into())
+}
+
 impl Builder {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
@@ -118,62 +145,104 @@ impl Builder {
 }
 
 impl Build {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let empty = (self.context == Path::new("-")).then(tempfile::tempdir).transpose()?;
-        let context = empty.as_ref().map_or(self.context.as_path(), |empty| empty.path());
-        let context = context.canonicalize().ok().filter(|context| context.is_dir()).ok_or_else(|| {
-            CommandError::Usage(format!(
-                "build context {} is not a directory: specify one, as in 'skein build .'",
-                context.display()
-            ))
-        })?;
-        let dockerfile = Dockerfile::read(self.dockerfile()?)?;
-        let request = self.request(&context, &dockerfile)?;
-        let path = format!("/skein/v1/build-plan?inode={}", context.metadata()?.ino());
+    pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
+        let Destination { kind, name, push } = self.output.take().unwrap_or_default();
+        self.tag.extend(name);
+        if push && self.tag.is_empty() {
+            return Err(CommandError::Usage("pushing needs a name for the image: add --tag".into()));
+        }
+        self.warn_about_ignored_flags();
+        let keeps_git = self.build_arg.iter().any(|arg| matches!(arg.strip_prefix("BUILDKIT_CONTEXT_KEEP_GIT_DIR="), Some("1" | "true")));
+        let context = Context::of(&self.context, keeps_git).await?;
+        let dockerfile = self.dockerfile(&context)?;
+        let mut request = self.request(&context, &dockerfile)?;
+        let _named = self.name_contexts(&mut request.options.contexts, keeps_git).await?;
+        let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
+        request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
+        let path = format!("/skein/v1/build-plan?inode={}", context.directory.metadata()?.ino());
         let plan: BuildPlan = dockerfile.check(client.post(&path, &request).await?)?;
-        for name in plan.unused {
+        for name in plan.unused.into_iter().filter(|name| name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
             output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
         }
         for (image, line) in plan.images {
-            let ready = images::ready(client, &image, if self.pull { "always" } else { "missing" });
+            let ready = images::ready(client, &image, if self.pull { "always" } else { "missing" }, false);
             ready.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
         }
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let ImageId { id } = dockerfile.check(follow(client, &request, style).await?)?;
+        files.map(|file| kind.deliver(file.into_file())).transpose()?;
+        if let Kind::Archive(path) = &kind {
+            let names = if self.tag.is_empty() { vec![id.clone()] } else { self.tag.clone() };
+            images::Save { images: names, output: Some(path.clone()) }.run(client).await?;
+        }
         match style {
+            _ if kind.is_stdout() || (kind.wants_files() && self.tag.is_empty()) => {}
             Style::Quiet => println!("{id}"),
             _ => eprintln!("Built {}", [&self.tag[..], std::slice::from_ref(&id)].concat().join(" ")),
         }
         if let Some(path) = self.iidfile {
             std::fs::write(&path, id).map_err(|cause| CommandError::File { path, cause })?;
         }
-        for tag in self.tag.into_iter().filter(|_| self.push) {
+        for tag in self.tag.into_iter().filter(|_| self.push || push) {
             images::Push::of(tag, self.quiet).run(client).await?;
         }
         Ok(())
     }
 
-    fn dockerfile(&self) -> Result<PathBuf, CommandError> {
-        let mut usual =
-            ["Dockerfile", "dockerfile", "Containerfile"].into_iter().map(|name| self.context.join(name));
-        let piped = Some(self.context.clone()).filter(|context| context == Path::new("-"));
-        let found = self.file.clone().or(piped).or_else(|| usual.find(|path| path.exists()));
-        found.ok_or_else(|| {
-            CommandError::NotFound(format!(
-                "no Dockerfile found in {}: specify one with -f FILE",
-                self.context.display()
-            ))
-        })
+    fn warn_about_ignored_flags(&self) {
+        let flags = [
+            (self.rm.contains(&false), "--rm, --force-rm, --load and --layers cannot be switched off"),
+            (self.provenance.iter().any(|value| value != "false"), "--provenance and --sbom have no effect: images get no attestations"),
+            (!self.cache_from.is_empty(), "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache"),
+        ];
+        flags.into_iter().filter(|(is_given, _)| *is_given).for_each(|(_, warning)| output::warn(warning));
     }
 
-    fn request(&self, context: &Path, dockerfile: &Dockerfile) -> Result<BuildRequest, CommandError> {
+    /// Adds the contexts of `--build-context`. Those that were fetched last as long as the result.
+    async fn name_contexts(&self, named: &mut BTreeMap<String, String>, keeps_git: bool) -> Result<Vec<Context>, CommandError> {
+        let mut contexts = Vec::new();
+        for text in &self.build_context {
+            let wrong = || CommandError::Usage(format!("invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"));
+            let (name, source) = text.split_once('=').filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:")).ok_or_else(wrong)?;
+            if source.starts_with("docker-image://") {
+                named.insert(name.into(), source.into());
+                continue;
+            }
+            let context = Some(Context::of(source, keeps_git).await?).filter(|context| context.dockerfile.is_none()).ok_or_else(wrong)?;
+            named.insert(name.into(), context.directory.to_string_lossy().into());
+            contexts.push(context);
+        }
+        Ok(contexts)
+    }
+
+    /// With a fetched context, `--file` is a path in it.
+    fn dockerfile(&self, context: &Context) -> Result<Dockerfile, CommandError> {
+        let usual = || ["Dockerfile", "dockerfile", "Containerfile"].into_iter().find(|name| context.directory.join(name).exists());
+        let missing = || CommandError::NotFound(format!("no Dockerfile found in {}: specify one with -f FILE", self.context));
+        let (path, name) = match (self.file.clone(), &context.dockerfile) {
+            (Some(file), _) if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() => {
+                return Err(CommandError::Usage("standard input cannot be both the context and the Dockerfile".into()));
+            }
+            (Some(file), Some(piped)) if file == Path::new("-") && self.context == "-" => (piped.clone(), file),
+            (None, Some(piped)) => (piped.clone(), self.context.clone().into()),
+            (Some(file), piped) if piped.is_some() || !context.is_fetched() || file == Path::new("-") => (file.clone(), file),
+            (file, _) => {
+                let name = file.or_else(|| usual().map(PathBuf::from)).ok_or_else(missing)?;
+                let own = Path::new(&self.context).join(&name);
+                if context.is_fetched() { (context.inner(&name)?, name) } else { (own.clone(), own) }
+            }
+        };
+        Ok(Dockerfile { text: text(&path)?, path, name })
+    }
+
+    fn request(&self, context: &Context, dockerfile: &Dockerfile) -> Result<BuildRequest, CommandError> {
         let ignores = [
             dockerfile.path.with_added_extension("dockerignore"),
-            context.join(".dockerignore"),
-            context.join(".containerignore"),
+            context.directory.join(".dockerignore"),
+            context.directory.join(".containerignore"),
         ];
-        let ignore =
-            ignores.iter().find(|path| path.exists()).map_or(Ok(String::new()), |path| text(path))?;
+        let is_usable = |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
+        let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| text(path))?;
         let args = self.build_arg.iter().filter_map(|text| match text.split_once('=') {
             Some((name, value)) => Some((name.into(), value.into())),
             None => Some((text.clone(), std::env::var(text).ok()?)),
@@ -181,15 +250,16 @@ impl Build {
         let labels = self.label.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
         let options = BuildOptions {
             dockerfile: dockerfile.text.clone(),
-            context: context.to_string_lossy().into(),
+            context: context.directory.to_string_lossy().into(),
             ignore,
             args: args.collect(),
             labels: labels.map(|(key, value)| (key.into(), value.into())).collect(),
             secrets: self.secret.iter().map(|text| secret(text)).collect::<Result<_, _>>()?,
             target: self.target.clone(),
             no_cache: self.no_cache,
+            ..BuildOptions::default()
         };
-        Ok(BuildRequest { options, tags: self.tag.clone(), network: self.network.clone() })
+        Ok(BuildRequest { options, tags: self.tag.clone(), network: self.network.clone(), hosts: self.add_host.clone() })
     }
 }
 
@@ -267,14 +337,12 @@ fn text(path: &Path) -> Result<String, CommandError> {
 
 struct Dockerfile {
     path: PathBuf,
+    /// How errors refer to it.
+    name: PathBuf,
     text: String,
 }
 
 impl Dockerfile {
-    fn read(path: PathBuf) -> Result<Dockerfile, CommandError> {
-        Ok(Dockerfile { text: text(&path)?, path })
-    }
-
     fn check<T>(&self, outcome: BuildOutcome<T>) -> Result<T, CommandError> {
         match outcome {
             BuildOutcome::Failed { error, line } => Err(self.error_at(line, &error)),
@@ -284,7 +352,7 @@ impl Dockerfile {
 
     /// An error with the file and line in the format that editors recognize, and that line's text.
     fn error_at(&self, line: usize, why: &str) -> CommandError {
-        let name = self.path.strip_prefix(".").unwrap_or(&self.path).display();
+        let name = self.name.strip_prefix(".").unwrap_or(&self.name).display();
         CommandError::Input(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
             Some((number, text)) => format!("{name}:{number}: {why}\n{number:>5} | {text}"),
             None => format!("{name}: {why}"),

@@ -54,7 +54,7 @@ impl Build<'_> {
             for item in &items {
                 let top = &item.tree[0].1;
                 if item.unpacks
-                    && let Some(archive) = archive(top)
+                    && let Some(archive) = top.open().ok().and_then(archive)
                 {
                     let directory = self.store.scratch()?;
                     layer::unpack(archive, &directory.0, &[])
@@ -106,7 +106,7 @@ impl Build<'_> {
             step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
         let without = Ignore::parse(&without.join("\n"))?;
         let item = |name: &Path, node, unpacks| -> io::Result<Item> {
-            let (tree, keeps_owners) = (sources::tree(node, &without)?, from.is_some());
+            let (tree, keeps_owners) = (sources::tree(node, &without)?, self.keeps_owners(from.as_deref()));
             Ok(Item { name: clean(name), keeps_owners, unpacks, sum: self.sum(&tree, keeps_owners)?, tree })
         };
         let (root, mut heredocs, mut items) =
@@ -268,8 +268,8 @@ impl Placing<'_> {
 }
 
 /// The bytes of a tar archive, packed or not, if the file is one. Its name says nothing.
-fn archive(node: &Node) -> Option<impl Read> {
-    let mut file = BufReader::new(node.open().ok()?);
+pub(super) fn archive(file: File) -> Option<impl Read> {
+    let mut file = BufReader::new(file);
     let mut plain: Box<dyn Read> = match file.fill_buf().ok()? {
         [b'B', b'Z', b'h', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
         [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(lzma_rust2::XzReader::new(file, true)),

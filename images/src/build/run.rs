@@ -138,8 +138,8 @@ impl Build<'_> {
                     found.ok_or(format!("mount source {path} not found"))?.1,
                     &Ignore::default(),
                 )?;
-                mounts.inputs.push(json!(self.sum(&tree, from.is_some())?));
-                mounts.copies.push((tree, own.clone(), from.is_some()));
+                mounts.inputs.push(json!(self.sum(&tree, self.keeps_owners(from))?));
+                mounts.copies.push((tree, own.clone(), self.keeps_owners(from)));
                 Source::Path(own)
             }
             "cache" if from.is_some() => {

@@ -14,6 +14,8 @@ pub(super) enum Base {
     Scratch,
     Stage(usize),
     Image(String),
+    /// A named build context.
+    Directory(String),
 }
 
 pub(super) struct Stage {
@@ -27,6 +29,7 @@ pub(super) struct Stage {
 pub struct Recipe {
     /// The values of ARG before the first FROM.
     pub(super) globals: Variables,
+    contexts: Variables,
     pub(super) stages: Vec<Stage>,
     /// The stages to build, in dependency order.
     pub(super) order: Vec<usize>,
@@ -38,7 +41,7 @@ pub struct Recipe {
 
 impl Recipe {
     pub fn of(wish: &BuildOptions) -> Result<Recipe, LineError> {
-        let mut recipe = Recipe { globals: platform(), ..Recipe::default() };
+        let mut recipe = Recipe { globals: platform(), contexts: wish.contexts.clone(), ..Recipe::default() };
         recipe.unused = wish
             .args
             .keys()
@@ -97,8 +100,12 @@ impl Recipe {
             .position(|stage| stage.name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name)))
     }
 
-    /// Resolves a name to a stage, by name or number, or else to an image.
+    /// Resolves a name to a named context, to a stage by name or number, or else to an image.
     pub(super) fn named(&self, name: &str) -> Base {
+        let short = |name: &str| name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest").to_string();
+        if let Some((_, source)) = self.contexts.iter().find(|(own, _)| short(own) == short(name)) {
+            return source.strip_prefix("docker-image://").map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
+        }
         match self.find(name).or(name.parse().ok().filter(|index| *index < self.stages.len())) {
             Some(index) => Base::Stage(index),
             None if name == "scratch" => Base::Scratch,
@@ -132,7 +139,7 @@ impl Recipe {
                 Base::Image(name) if self.images.iter().all(|(known, _)| *known != name) => {
                     self.images.push((name, line))
                 }
-                Base::Image(_) | Base::Scratch => {}
+                Base::Image(_) | Base::Directory(_) | Base::Scratch => {}
             }
         }
         self.order.push(index);
@@ -150,6 +157,7 @@ impl Recipe {
         }
         let mut needs = vec![(stage.from.line, stage.base.clone())];
         for step in &stage.steps {
+            step.check_supported().map_err(|why| step.wrong(why))?;
             if step.keyword == "ARG" {
                 scope.variables.extend(declare(step, &scope, &wish.args, &self.globals).unwrap_or_default());
             }

@@ -15,10 +15,10 @@ use crate::commands::CommandError;
 pub struct Save {
     /// Image names or IDs.
     #[arg(required = true)]
-    images: Vec<String>,
+    pub images: Vec<String>,
     /// Write to this file [default: standard output].
     #[arg(short, long, value_name = "FILE")]
-    output: Option<PathBuf>,
+    pub output: Option<PathBuf>,
 }
 
 impl Save {

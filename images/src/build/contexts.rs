@@ -1,0 +1,49 @@
+//! A build's other inputs and outputs: contexts that come as archives, named contexts, and exported files.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::{Build, Draft, StepError, copy, sources};
+use crate::dockerfile::ignore::Ignore;
+use crate::layer::pack::{self, Entry};
+use crate::layer::view::Node;
+use crate::layer;
+
+/// Unpacks a tar archive, compressed or not, into an empty directory. Returns `false` if the file is not an archive.
+pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
+    let Some(archive) = copy::archive(file) else { return Ok(false) };
+    let unpacked = layer::unpack(archive, directory, &[]);
+    unpacked.map(|_| true).map_err(|error| io::Error::other(error.to_string().replace("layer", "archive")))
+}
+
+/// A named context, without what its own `.dockerignore` excludes.
+pub(super) fn root(path: &str) -> Result<Node, StepError> {
+    let whole = Node::root(&[path.into()], Ignore::default())?;
+    let file = whole.resolve(Path::new(".dockerignore"))?.1.filter(|node| node.stat.is_file());
+    let rules = file.map(|node| io::read_to_string(node.open()?)).transpose()?;
+    Ok(Node::root(&[path.into()], Ignore::parse(&rules.unwrap_or_default())?)?)
+}
+
+impl Build<'_> {
+    /// An image whose only layer is a named context.
+    pub(super) fn draft_of_directory(&self, path: &str) -> Result<Draft, StepError> {
+        let (mut draft, tree) = (Draft::default(), sources::tree(root(path)?, &Ignore::default())?);
+        let made = self.cached(&draft, json!(["CONTEXT", self.sum(&tree, false)?]), || {
+            let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
+            Ok(self.store.put_layer(&tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect())?)
+        })?;
+        draft.push(json!({"created_by": "a build context"}), Some(made))?;
+        Ok(draft)
+    }
+
+    /// Writes the image's files to an existing file, as a tar archive.
+    pub(super) fn export(&self, draft: &Draft, to: &Path) -> Result<(), StepError> {
+        let tree = sources::tree(self.files(draft)?, &Ignore::default())?;
+        let entries = tree.into_iter().skip(1).map(|(path, node)| (path, Entry::of(node))).collect();
+        Ok(pack::write(&entries, BufWriter::new(File::options().write(true).open(to)?))?.flush()?)
+    }
+}

@@ -112,7 +112,10 @@ impl Images {
             return known.ok_or_else(|| refused("the image is not in the cluster's registry".into()));
         }
         let first = puller(cluster, &pull_request.reference);
-        if first != cluster.me() && cluster.store.view().version() >= version::PULLS {
+        // A registry on the loopback interface is this node's own.
+        let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
+        let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
+        if first != cluster.me() && !is_local && cluster.store.view().version() >= version::PULLS {
             let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
             match cluster.mesh.request_bulk(first, request).await {
                 Ok(Response::Pulled(image)) => {

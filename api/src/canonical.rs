@@ -34,6 +34,13 @@ pub fn apply_to_update(type_name: &str, old: &Value, new: &mut Value) {
     keep_spelling(old, &canonical, new);
 }
 
+/// Removes the empty maps and lists from the metadata of a custom object, whose other fields keep them.
+pub fn omit_empty_metadata(object: &mut Value) {
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        metadata.retain(|_, value| *value != json!({}) && *value != json!([]));
+    }
+}
+
 /// Whether two pod templates differ at most in their spelling.
 pub fn is_same_template(one: &Value, other: &Value) -> bool {
     let complete = |template: &Value| {

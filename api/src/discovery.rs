@@ -5,6 +5,28 @@ use serde_json::{Value, json};
 use crate::definitions::preference;
 use crate::kinds::{Kind, builtin};
 
+/// Kubernetes' order of its groups. Other groups follow.
+const GROUP_ORDER: &[&str] = &[
+    "",
+    "apiregistration.k8s.io",
+    "apps",
+    "events.k8s.io",
+    "authentication.k8s.io",
+    "authorization.k8s.io",
+    "autoscaling",
+    "batch",
+    "networking.k8s.io",
+    "policy",
+    "rbac.authorization.k8s.io",
+    "storage.k8s.io",
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "scheduling.k8s.io",
+    "coordination.k8s.io",
+    "node.k8s.io",
+    "discovery.k8s.io",
+];
+
 /// The served kinds. The order of the groups decides which one an ambiguous name means.
 pub struct Discovery(Vec<&'static Kind>);
 
@@ -15,7 +37,12 @@ impl Discovery {
         custom.sort_by_key(|kind| (kind.group, preference(kind.version), kind.plural));
         let is_replaced =
             |row: &Kind| custom.iter().any(|kind| (kind.group, kind.plural) == (row.group, row.plural));
-        Discovery(builtin().filter(|row| !is_replaced(row)).chain(custom.iter().copied()).collect())
+        let mut kinds: Vec<&Kind> = builtin().filter(|row| !is_replaced(row)).collect();
+        kinds.sort_by_key(|kind| {
+            GROUP_ORDER.iter().position(|group| *group == kind.group).unwrap_or(usize::MAX)
+        });
+        kinds.extend(custom);
+        Discovery(kinds)
     }
 
     pub(crate) fn kinds_of(&self, group: &str, version: &str) -> impl Iterator<Item = &'static Kind> {

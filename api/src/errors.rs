@@ -219,7 +219,10 @@ impl ApiError {
                 "retryAfterSeconds": 1,
             })),
             ApiError::Webhook { details, .. } => details.as_deref().cloned(),
-            ApiError::NotAcceptable | ApiError::NoSuchPath => Some(json!({})),
+            ApiError::NotAcceptable
+            | ApiError::NoSuchPath
+            | ApiError::MethodNotAllowed
+            | ApiError::UnsupportedMediaType { .. } => Some(json!({})),
             ApiError::Unavailable(_) => Some(json!({"retryAfterSeconds": 1})),
             ApiError::Starting => Some(json!({
                 "causes": [{"reason": STARTING, "message": self.to_string()}],

@@ -1,11 +1,13 @@
 //! Warnings for fields that this release accepts but ignores (schema flag `idle`), or that prevent a pod from
-//! starting (`barred`). They never cause a request to be rejected.
+//! starting (`barred`), and for likely mistakes. They never cause a request to be rejected.
+
+mod advice;
 
 use serde_json::Value;
 
 use crate::kinds::Kind;
 use crate::schema::{Field, Schema, Shape};
-use crate::typed::{CSIDriver, MountPropagation, VolumeMount};
+use crate::typed::{CSIDriver, Pod};
 
 const NO_CSI: &str = "in this release, nothing mounts csi volumes";
 
@@ -29,6 +31,17 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     told
 }
 
+/// The warning for a write to a pod whose ephemeral containers were dropped. Omitting the newest is not a change.
+pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Option<String> {
+    let canonical = |pod: &Value| {
+        let mut all = pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
+        all.iter_mut().for_each(|one| crate::canonical::apply("core.v1.EphemeralContainer", one));
+        all
+    };
+    (kind == Pod::KIND && !canonical(written).starts_with(&canonical(requested)))
+        .then(|| "spec.ephemeralContainers has no effect in an update: use 'kubectl debug'".into())
+}
+
 fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
     match (shape, value) {
         (Shape::List(item), Value::Array(items)) => {
@@ -37,12 +50,7 @@ fn look(shape: &Shape, value: &Value, path: String, told: &mut Vec<String>) {
             }
         }
         (Shape::Type(name), Value::Object(map)) => {
-            let mount = VolumeMount::new(value);
-            let is_shared =
-                name == "core.v1.VolumeMount" && mount.mount_propagation() == MountPropagation::Bidirectional;
-            if is_shared && mount.mount_path().trim_end_matches('/') == "/dev" {
-                told.push(format!("{path}.mountPropagation: Bidirectional acts as HostToContainer at /dev"));
-            }
+            told.extend(advice::of_type(name, value).iter().map(|text| format!("{path}.{text}")));
             let fields = Schema::get().lookup(name).map(|kind| &kind.fields);
             for (key, value) in map.iter().filter(|(key, _)| !(path.is_empty() && *key == "status")) {
                 let Some(field) = fields.and_then(|fields| fields.get(key)) else { continue };
@@ -102,5 +110,41 @@ mod tests {
             ["/mnt", "/dev"].map(|path| json!({"mountPath": path, "mountPropagation": "Bidirectional"}));
         let wanted = ["volumeMounts[1].mountPropagation: Bidirectional acts as HostToContainer at /dev"];
         assert_eq!(warnings("core.v1.Container", &json!({"volumeMounts": mounts})), wanted);
+    }
+
+    #[test]
+    fn values_that_only_kubernetes_rejects_cause_a_warning() {
+        let sysctls = json!({"sysctls": [{"name": "kernel/sem"}, {"name": "net.core.somaxconn"}]});
+        let claims = json!({"type": "PersistentVolumeClaim", "max": {"storage": "1Gi", "cpu": "1"}});
+        for (type_name, value, wanted) in [
+            ("PodSpec", json!({"securityContext": sysctls}), ""),
+            ("PodSpec", json!({"hostIPC": true, "securityContext": sysctls}), "securityContext.sysctls[0]"),
+            (
+                "PodSpec",
+                json!({"hostNetwork": true, "securityContext": sysctls}),
+                "securityContext.sysctls[1]",
+            ),
+            ("ServiceSpec", json!({"clusterIP": "None", "clusterIPs": ["None"]}), ""),
+            ("ServiceSpec", json!({"clusterIPs": ["10.96.0.7", "fd00::7"]}), "clusterIPs"),
+            ("LimitRangeItem", claims, "max[cpu]"),
+        ] {
+            let found = advice::of_type(&format!("core.v1.{type_name}"), &value);
+            assert_eq!(found.iter().filter_map(|text| text.split(' ').next()).collect::<String>(), wanted);
+        }
+        let pod = |all: Value| json!({"spec": {"ephemeralContainers": all}});
+        let (debugged, plain) = (pod(json!([{"name": "a", "image": "a:1"}])), pod(json!([])));
+        assert!(of_dropped_change(Pod::KIND, &debugged, &plain).is_some());
+        assert!(of_dropped_change(Pod::KIND, &plain, &debugged).is_none());
+    }
+
+    #[test]
+    fn likely_mistakes_cause_a_warning() {
+        let env = json!([{"name": "A"}, {"name": "A", "value": "$(A):b"}, {"name": "B"}, {"name": "A"}]);
+        let resources =
+            json!({"limits": {"memory": "512m", "cpu": "5m"}, "requests": {"memory": "107374182400m"}});
+        let found =
+            warnings("core.v1.PodSpec", &json!({"containers": [{"env": env, "resources": resources}]}));
+        let paths: Vec<_> = found.iter().filter_map(|text| text.split(' ').next()).collect();
+        assert_eq!(paths, ["containers[0].env[3]", "containers[0].resources.limits[memory]"]);
     }
 }

@@ -26,6 +26,15 @@ pub(crate) fn complete(item: &mut Map<String, Value>) {
     }
 }
 
+/// Whether the item's subject can have this resource. Other names are ignored, because nothing could satisfy them.
+pub(crate) fn constrains(item: LimitRangeItem<'_>, name: &str) -> bool {
+    match item.type_() {
+        "Container" | "Pod" => resources::is_of_containers(name),
+        "PersistentVolumeClaim" => name == "storage",
+        _ => false,
+    }
+}
+
 /// Gives a new pod's containers the requests and limits that they lack.
 pub fn set_defaults(range: &Object, pod: &mut Object) {
     let mut notes = Vec::new();
@@ -50,7 +59,7 @@ fn fill(item: LimitRangeItem<'_>, mut container: Edit<'_, Container<'_>>, noun: 
     let mut notes = Vec::new();
     for (what, defaults) in [("request", item.default_request()), ("limit", item.default())] {
         let (mut resources, mut added) = (container.resources(), Vec::new());
-        for (name, amount) in defaults.iter() {
+        for (name, amount) in defaults.iter().filter(|(name, _)| constrains(item, name)) {
             let mut amounts = if what == "request" { resources.requests() } else { resources.limits() };
             if amounts.key(name).view().exists() {
                 continue;
@@ -118,6 +127,7 @@ fn check(
     let mut names: Vec<&str> = [item.min(), item.max(), item.max_limit_request_ratio(), item.default()]
         .into_iter()
         .flat_map(|bounds| bounds.iter().map(|(name, _)| name))
+        .filter(|name| constrains(item, name))
         .collect();
     names.sort_unstable();
     names.dedup();
@@ -171,6 +181,15 @@ mod tests {
         let once = pod.clone();
         set_defaults(&range, &mut pod);
         assert_eq!(pod, once);
+    }
+
+    #[test]
+    fn a_resource_that_no_container_can_have_is_ignored() {
+        let range = range(json!({"type": "Container", "max": {"gpu": "1"}}));
+        let mut limited = pod(json!({"limits": {"cpu": "1"}}));
+        set_defaults(&range, &mut limited);
+        assert_eq!(limited, pod(json!({"limits": {"cpu": "1"}})));
+        assert_eq!(violation(&range, Pod::KIND, &limited), None);
     }
 
     #[test]

@@ -3,6 +3,13 @@
 use crate::quantity::Quantity;
 use crate::typed::{Container, PodSpec, RestartPolicy};
 
+/// Whether a container can request a resource of this name.
+pub fn is_of_containers(name: &str) -> bool {
+    matches!(name, "cpu" | "memory" | "ephemeral-storage")
+        || name.starts_with("hugepages-")
+        || (name.contains('/') && crate::names::is_label_key(name))
+}
+
 /// Whether an administrator or a vendor defines the resource, such as `example.com/dongle`.
 pub fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/")

@@ -177,14 +177,11 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
     }
     causes.extend(fencing("metadata", &object.0["metadata"]));
     for owner in object.list("/metadata/ownerReferences") {
-        if ["apiVersion", "kind", "name", "uid"]
-            .iter()
-            .any(|field| owner[*field].as_str().unwrap_or("").is_empty())
-        {
-            causes.push(Cause::required(
-                "metadata.ownerReferences",
-                "apiVersion, kind, name and uid must be set",
-            ));
+        for field in ["apiVersion", "kind", "name", "uid"] {
+            if owner[field].as_str().unwrap_or("").is_empty() {
+                let at = format!("metadata.ownerReferences.{field}");
+                causes.push(Cause::invalid(&at, &json!(""), "must not be empty"));
+            }
         }
     }
     causes

@@ -48,11 +48,11 @@ def run(case: Case, skein: Server, peer: Server) -> list[str] | CaseError:
 
 def check(selected: list[Case], known: list[Known], skein: Server, peer: Server, *, complete: bool, sampled: bool) -> bool:
     """Prints what is wrong and a summary. Returns whether the test passed."""
+    found = list(markers.differences(peer)) if complete else []
     with ThreadPoolExecutor(CONCURRENT_CASES) as threads:
         results = list(threads.map(lambda case: run(case, skein, peer), selected))
     errors = [result for result in results if isinstance(result, CaseError)]
-    found = [line for result in results if isinstance(result, list) for line in result]
-    found += markers.differences(peer) if complete else []
+    found += [line for result in results if isinstance(result, list) for line in result]
     played = [case.name for case, result in zip(selected, results, strict=True) if isinstance(result, list)]
     listed = {line: [entry for entry in known if entry.matches(line)] for line in found}
     unlisted = [line for line in found if not listed[line]]

@@ -20,6 +20,9 @@
     validation/pod-bad-quantity#1 body.message: "*" != "*"
     conflicts/allocations-are-exclusive#2 body*.message: "*" != "*"
     subresources/pod-update#3 body*.message: "*" != "*"
+    validation/owner-without-uid#1 body*.message: "*" != "*"
+    validation/pod-two-volume-sources#1 body*.message: "*" != "*"
+    validation/job-restart-policy#1 body*.message: "*" != "*"
     validation/bad-name#1 body*.message: "*" != "*"
     validation/bad-label-key#1 body*.message: "*" != "*"
     validation/bad-label-value#1 body*.message: "*" != "*"
@@ -263,6 +266,34 @@
     generated/service#*.nodePort=* status: 20* != 422
     generated/claim#*:spec.resources.requests=* status: 200 != 422
     generated/pod#*:spec.terminationGracePeriodSeconds=* status: 200 != 422
+
+- reason: Earlier releases accepted these, so skein warns that they have no effect or that the pod cannot start.
+  differences: |
+    lenient/addresses-of-another-cluster#1 status: 201 != 422
+    lenient/sysctl-of-the-node#1 status: 201 != 422
+    lenient/ephemeral-container-in-an-update#2 status: 200 != 422
+    lenient/limit-of-an-unknown-resource#1 status: 201 != 422
+    generated/*:spec.clusterIPs=* status: 20* != 422
+    generated/pod#create:spec.hostIPC=true status: 201 != 422
+    generated/pod#*:spec.ephemeralContainers=* status: 200 != 422
+    generated/limit-range#*{'a':* status: 20* != 422
+    generated/limit-range#*'Not/valid/!':* status: 20* != 422
+
+- reason: Earlier releases deleted namespaces by a selector, and always returned the replicas of a Scale.
+  differences: |
+    lenient/namespaces-by-selector#1 status: 200 != 405
+    subresources/scale#3 body.spec.replicas: 0 != absent
+
+- reason: kube-apiserver includes empty details in only some of its errors about a media type.
+  differences: |
+    objects/unsupported-content-type#1 body.details: {} != absent
+    custom-resources/refused-writes#4 body.details: {} != absent
+
+- reason: skein words its own warnings, and does not repeat them for fields that a patch leaves alone.
+  differences: |
+    apply/repeated-keys-in-an-update#3 warnings: [] != ["*env[1]*"]
+    apply/repeated-keys-in-an-update#2 warnings[0]: "*env[1]*" != "*env[1]*"
+    field-validation/duplicate-variable#1 warnings[0]: "*env[1]*" != "*env[1]*"
 
 - reason: kube-apiserver fails on these invalid objects, and sees a change in a revision's data when a patch encodes it again.
   differences: |

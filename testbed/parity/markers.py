@@ -19,7 +19,9 @@ def differences(reference: Server) -> Iterator[str]:
         assert isinstance(document, dict)
         return document
 
-    documents = [read(f"/openapi/v3/{path}") for path in read("/openapi/v3")["paths"] if "/v" in path]
+    # With --shell, the groups of an earlier run's cases may still be listed.
+    paths = [path for path in read("/openapi/v3")["paths"] if "/v" in path and ".test/" not in path]
+    documents = [read(f"/openapi/v3/{path}") for path in paths]
     schemas = (document.get("components", {}).get("schemas", {}) for document in documents)
     types = {".".join(name.split(".")[-3:]): schema for some in schemas for name, schema in some.items()}
     current = ""

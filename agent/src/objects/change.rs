@@ -30,6 +30,7 @@ impl Objects {
         check_identity(target.kind, target.namespace, Some(target.name), &object)?;
         model.check_is_conditional(&object)?;
         let written = self.change(target, options, |_| Ok(object.clone())).await?;
+        warnings.extend(idle::of_dropped_change(target.kind, &object.0, &written.0));
         Ok(Written { object: written, warnings })
     }
 
@@ -49,6 +50,15 @@ impl Objects {
                 let decoded = model.decode(document, options.field_validation);
                 let (object, found) = decoded.map_err(|error| error.of_patched(target.kind, target.name))?;
                 warnings = found;
+                // A list of operations does not have the object's shape.
+                if patch.value.is_array() {
+                    let [known, all] =
+                        [current, &object].map(|one| idle::warnings(target.kind.type_name, &one.0));
+                    warnings.extend(all.into_iter().filter(|warning| !known.contains(warning)));
+                }
+                if options.part == Part::Main {
+                    warnings.extend(idle::of_dropped_change(target.kind, &object.0, &current.0));
+                }
                 check_identity(target.kind, target.namespace, Some(target.name), &object)?;
                 Ok(object)
             })

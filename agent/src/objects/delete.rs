@@ -162,9 +162,8 @@ fn check_deletable(target: Target<'_>) -> Result<(), ApiError> {
     if (Rules::of(target.kind).is_deletable)(target.name) {
         return Ok(());
     }
-    let Kind { plural, singular, .. } = target.kind;
-    let why = format!("{plural} \"{}\" is forbidden: this {singular} may not be deleted", target.name);
-    Err(ApiError::Forbidden(why))
+    let why = format!("this {} may not be deleted", target.kind.singular);
+    Err(ApiError::Denied { resource: target.kind.resource(), name: target.name.into(), why })
 }
 
 fn check_unused(target: Target<'_>, object: &Object, view: &raft_store::View) -> Result<(), ApiError> {
@@ -181,19 +180,21 @@ fn check_unused(target: Target<'_>, object: &Object, view: &raft_store::View) ->
 }
 
 fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOptions) -> Result<(), ApiError> {
+    // Unlike other conflicts, these name the kind rather than the resource in Kubernetes.
+    let resource = || format!("{}.{}", target.kind.kind, target.kind.group).trim_end_matches('.').into();
+    let conflict =
+        |why: &str| ApiError::Conflict { resource: resource(), name: target.name.into(), why: why.into() };
     if let Some(uid) = &options.uid
         && uid != object.uid()
     {
         let why =
             format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", object.uid());
-        return Err(target.conflict_because(&why));
+        return Err(conflict(&why));
     }
     if let Some(wanted) = &options.resource_version
         && Some(wanted.as_str()) != object.resource_version()
     {
-        return Err(
-            target.conflict_because("Precondition failed: the object has a different resourceVersion")
-        );
+        return Err(conflict("Precondition failed: the object has a different resourceVersion"));
     }
     Ok(())
 }

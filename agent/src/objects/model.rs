@@ -101,7 +101,10 @@ impl Model {
 
     pub fn default(&self, object: &mut Object) {
         match self.version() {
-            Some(version) => version.schema.default(&mut object.0),
+            Some(version) => {
+                version.schema.default(&mut object.0);
+                canonical::omit_empty_metadata(&mut object.0);
+            }
             None if self.is_legacy => defaults::apply_legacy(self.kind.type_name, &mut object.0),
             None => canonical::apply(self.kind.type_name, &mut object.0),
         }

@@ -135,6 +135,7 @@ impl Objects {
                     if options.part == Part::Main {
                         warnings.extend((rules.warnings)(&object, target.namespace, &self.store.view()));
                         warnings.extend(idle::warnings(target.kind.type_name, &config.0));
+                        warnings.extend(idle::of_dropped_change(target.kind, &config.0, &object.0));
                     }
                     return Ok((Written { object, warnings }, false));
                 }

@@ -97,10 +97,6 @@ pub fn allocate(
         plan =
             previous.into_iter().fold(plan, |plan, previous| plan.delete(&format!("{ADDRESSES}{previous}")));
     }
-    let listed = object.text("/spec/clusterIPs/0").to_string();
-    if object.text("/spec/clusterIP").is_empty() && !listed.is_empty() {
-        object.set(&["spec", "clusterIP"], json!(listed));
-    }
     let wants_address = !is_external_name && object.text("/spec/clusterIP") != "None";
     if wants_address && old.is_none_or(|old| old.text("/spec/clusterIP").is_empty()) {
         let address = choose_address(object, view, random)?;

@@ -250,6 +250,12 @@ async fn scale(
             return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
         let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64);
+        if replicas.is_some_and(|count| count < 0) && !resource.kind.is_custom() {
+            let cause =
+                api::Cause::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");
+            let (kind, group) = ("Scale".into(), "autoscaling".into());
+            return Err(ApiError::Invalid { kind, group, name: name.into(), causes: vec![cause] });
+        }
         let scaling = if options.is_apply {
             Scaling::Apply { replicas, force: *force }
         } else {
@@ -308,6 +314,13 @@ async fn delete_collection(
 ) -> Reply {
     let selection = selection(objects, resource, query).await?;
     let options = delete_options(query, request).await?;
+    // Earlier releases served this verb for namespaces, where it could succeed only with a selector.
+    let has_selector = ["labelSelector", "fieldSelector"]
+        .iter()
+        .any(|name| query.get(name).is_some_and(|text| !text.is_empty()));
+    if !(has_selector || resource.kind.verbs.contains(&"deletecollection")) {
+        return Err(ApiError::MethodNotAllowed);
+    }
     let view = objects.view(Freshness::Linearizable).await?;
     let mut reading = PageReader::begin(view, selection, 0, None)?;
     let selected = reading.rest().await?;

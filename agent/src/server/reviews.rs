@@ -48,6 +48,9 @@ pub async fn answer(
         status = decide()?;
     }
     review.set(&["status"], status);
+    if kind.id() == SELF_REVIEW {
+        review.set(&["metadata", "creationTimestamp"], json!(api::duration::rfc3339(crate::clock::wall())));
+    }
     Ok(http::json(201, &review.0))
 }
 
@@ -112,6 +115,8 @@ fn exists(wanted: &Attributes<'_>) -> bool {
         // A definition or an extension server may serve it.
         || api::definitions::may_define(group, resource)
         || matches!((resource, subresource), ("nodes", "stats" | "metrics"))
+        // Discovery omits this verb, which works only with a selector.
+        || (group, resource, verb) == ("", "namespaces", "deletecollection")
         || matches!(verb, "bind" | "escalate" | "impersonate")
         || discovery::is_served(group, resource, subresource, verb)
 }

@@ -25,6 +25,7 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             }
         }
         "apps.v1.StatefulSetOrdinals" => or(map, "start", 0),
+        "apps.v1.RollingUpdateDaemonSet" => or(map, "maxSurge", 0),
         "core.v1.GRPCAction" => or(map, "service", ""),
         "core.v1.ResourceFieldSelector" => or(map, "divisor", "0"),
         "core.v1.ServiceAccountTokenProjection" => or(map, "expirationSeconds", DEFAULT_LIFETIME_S),

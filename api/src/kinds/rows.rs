@@ -44,6 +44,7 @@ pub static KINDS: [Kind; 48] = [
         singular: "namespace",
         short_names: &["ns"],
         namespaced: false,
+        verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
         subresources: &["finalize", "status"],
         name_form: NameForm::Label,
         type_name: "core.v1.Namespace",

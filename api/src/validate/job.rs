@@ -36,7 +36,11 @@ pub fn check(object: &Object) -> Vec<Cause> {
         _ => &["Never"],
     };
     let policy = spec["template"]["spec"]["restartPolicy"].as_str().unwrap_or("");
-    if !restarts.contains(&policy) {
+    if policy == "Always" {
+        // This is the default, so the field was probably omitted.
+        let why = format!("set it to {}", restarts.join(" or "));
+        causes.push(Cause::required("spec.template.spec.restartPolicy", &why));
+    } else if !restarts.contains(&policy) {
         causes.push(Cause::not_supported("spec.template.spec.restartPolicy", policy, restarts));
     }
     if spec["completionMode"] == "Indexed" {

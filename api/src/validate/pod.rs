@@ -187,10 +187,13 @@ fn volumes(path: &str, spec: &Value, causes: &mut Vec<Cause>) -> Vec<String> {
         if names.contains(&name) {
             causes.push(Cause::duplicate(&format!("{at}.name"), &name));
         }
-        let sources = volume.as_object().map_or(0, |map| map.len().saturating_sub(1));
-        if sources != 1 {
-            causes.push(Cause::required(&at, "must specify exactly one volume type"));
+        let mut sources =
+            volume.as_object().into_iter().flat_map(|map| map.keys()).filter(|key| *key != "name");
+        let why = "must specify exactly one volume type";
+        if sources.next().is_none() {
+            causes.push(Cause::required(&at, why));
         }
+        causes.extend(sources.map(|source| Cause::forbidden(&format!("{at}.{source}"), why)));
         container::files(&at, volume, causes);
         if volume["ephemeral"].is_object() {
             let at = format!("{at}.ephemeral.volumeClaimTemplate.spec");

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{created, join, or_none, selector, span};
+use crate::containers::lifecycle;
 use crate::duration::age;
 use crate::object::Object;
 use crate::selector::LabelSelector;
@@ -94,6 +95,13 @@ pub fn pod_status(object: &Object) -> String {
     if status == "Completed" && running {
         status = "Running".into();
     }
+    match status.as_str() {
+        "ContainerCreating" if lifecycle::is_unstarted(object) && lifecycle::is_prepared(object) => {
+            status = "Created".into()
+        }
+        "Running" if lifecycle::is_paused(object) => status = "Paused".into(),
+        _ => {}
+    }
     if object.is_deleting() {
         status =
             if object.text("/status/reason") == "NodeLost" { "Unknown".into() } else { "Terminating".into() };
@@ -105,7 +113,8 @@ fn container_word(container: &Value) -> Option<String> {
     let state = &container["state"];
     let text = |pointer: &str| state.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
     if let Some(reason) = text("/waiting/reason").or_else(|| text("/terminated/reason")) {
-        return Some(reason.to_string());
+        // The container went down with its node or its shim.
+        return Some(if reason == "ShimLost" { "Interrupted" } else { reason }.to_string());
     }
     let ended = state.get("terminated")?;
     match ended["signal"].as_i64() {

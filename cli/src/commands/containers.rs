@@ -1,4 +1,4 @@
-//! Docker-style commands for existing containers: `stop`, `start`, `restart`, `kill`, `rm`, `wait` and `port`.
+//! Docker-style commands for existing containers: `stop`, `start`, `restart`, `kill`, `pause`, `wait` and `port`.
 //!
 //! Each sends a request to the agent and waits for the result.
 
@@ -6,29 +6,34 @@ mod commit;
 pub mod filters;
 mod inspect;
 mod list;
-pub mod names;
 pub mod ports;
 mod prune;
+mod remove;
+mod rename;
 mod usage;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use api::Object;
+pub use api::containers::names;
 use api::containers::{REMOVE, is};
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::run::{Run, Status, StatusWatch, is_container, is_lost, select_node, status_of};
+use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{CommandError, cp, exec, logs, pods, resources, volume};
-use crate::client::{Client, escape};
+use crate::client::{Client, ClientError, escape};
 use crate::output;
 pub use commit::{Commit, diff};
-pub use inspect::{Inspect, labels, show};
+pub use container::labels::of as labels;
+pub use inspect::{Inspect, show};
 pub use list::Ps;
 pub use prune::{Prune, System};
+pub use remove::Rm;
+pub use rename::Rename;
 pub use usage::{Stats, Top};
 
 /// The length of an ID in lists.
@@ -37,6 +42,8 @@ const SHORT: usize = 12;
 const AT_ONCE: usize = 50;
 /// The timeout for a node's response when the command can proceed without it.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// A process that is blocked in the kernel cannot be frozen.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Containers by name or id, and the namespace that they are in.
 #[derive(Debug, Args)]
@@ -79,18 +86,6 @@ pub struct Kill {
     named: Named,
 }
 
-#[derive(Debug, Args)]
-pub struct Rm {
-    /// Remove the container even if it is running.
-    #[arg(short, long)]
-    force: bool,
-    /// Also remove the container's anonymous volumes.
-    #[arg(short, long)]
-    volumes: bool,
-    #[command(flatten)]
-    named: Named,
-}
-
 /// Prints each argument as it completes. A failure does not stop the others.
 async fn each(
     client: &Client,
@@ -125,7 +120,13 @@ fn place(pod: &Value) -> [&str; 2] {
 pub async fn request(client: &Client, pod: &Value, verb: &str) -> Result<Value, CommandError> {
     let [namespace, name] = place(pod).map(escape);
     let path = format!("/skein/v1/containers/{namespace}/{name}/{verb}");
-    Ok(client.ask(Method::POST, &path, "application/json", Vec::new()).await?.value)
+    match client.ask(Method::POST, &path, "application/json", Vec::new()).await {
+        // The message begins with the pod, which a user of containers does not know.
+        Err(ClientError::Api { code: 409, message, .. }) => {
+            Err(CommandError::Conflict(message.split_once("\": ").map_or(&*message, |(_, why)| why).into()))
+        }
+        answer => Ok(answer.map_err(needs_new_agent)?.value),
+    }
 }
 
 /// Requests a stop and waits for it.
@@ -133,7 +134,7 @@ async fn end(client: &Client, pod: &Value, verb: &str) -> Result<(), CommandErro
     StatusWatch::of(client, &request(client, pod, verb).await?).await?.stopped().await
 }
 
-/// Requests a start and waits for it. A container that cannot start stays stopped.
+/// Requests a start and waits for it. A container that cannot start stays stopped, or with `--rm` is removed.
 async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<StatusWatch<'a>, CommandError> {
     if let Some(node) = pod["spec"]["nodeName"].as_str()
         && let Err(CommandError::NodeNotReady { .. } | CommandError::UnknownNode { .. }) =
@@ -146,8 +147,10 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Status
     }
     let mut watch = StatusWatch::of(client, &request(client, pod, verb).await?).await?;
     if let Err(error) = watch.started().await {
-        // The start error matters more than a failure to stop.
-        if request(client, pod, "stop").await.is_ok() {
+        // The start error matters more than a failure to remove or stop.
+        if is(&Object(pod.clone()), REMOVE) {
+            let _ = delete(client, pod, true).await;
+        } else if request(client, pod, "stop").await.is_ok() {
             let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
             let _ = tokio::time::timeout(TIMEOUT, settled).await;
         }
@@ -203,7 +206,7 @@ impl Start {
             return Err(CommandError::Usage("-a and -i can only be used with a single container".into()));
         };
         let pod = pods::found(client, &self.named.namespace, word).await?;
-        begin(client, &pod, "start?attach=true").await?.attach(self.interactive).await
+        begin(client, &pod, "start?attach=true").await?.attach(exec::Streams::all(self.interactive)).await
     }
 }
 
@@ -221,6 +224,20 @@ impl Kill {
 }
 
 impl Named {
+    pub async fn pause(self, client: &Client, paused: bool) -> Result<(), CommandError> {
+        let pause = async |pod| {
+            let pod = request(client, &pod, if paused { "pause" } else { "unpause" }).await?;
+            let mut watch = StatusWatch::of(client, &pod).await?;
+            tokio::time::timeout(PAUSE_TIMEOUT, watch.paused(paused)).await.unwrap_or_else(|_| {
+                Err(CommandError::Incomplete(format!(
+                    "the node has not carried out the request for {} yet, and keeps trying: check its log with 'journalctl -u skein'",
+                    names::shown(&pod)
+                )))
+            })
+        };
+        outcome(each(client, &self, AT_ONCE, pause).await)
+    }
+
     /// Waits for each container to exit and prints its exit code.
     pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
         for word in &self.containers {
@@ -229,6 +246,7 @@ impl Named {
             let code = loop {
                 match watch.next().await? {
                     Status::Ended(code) => break code,
+                    Status::Created => break 0,
                     Status::Blocked(why) => return Err(CommandError::Remote(why)),
                     Status::Removed => {
                         return Err(CommandError::NotFound(format!("container {word} was removed")));
@@ -268,28 +286,18 @@ impl Named {
     }
 }
 
-impl Rm {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let mut failures =
-            each(client, &self.named, AT_ONCE, async |pod| self.remove(client, &pod).await).await;
-        failures.retain(|error| {
-            !(self.force && matches!(error, CommandError::Client(error) if error.code() == Some(404)))
-        });
-        outcome(failures)
-    }
-
-    async fn remove(&self, client: &Client, pod: &Value) -> Result<(), CommandError> {
-        let name = names::shown(pod);
-        if is_up(pod) && !self.force {
-            return Err(CommandError::Conflict(format!(
-                "container {name} is running: stop it with 'skein stop {name}', or use 'skein rm -f {name}'"
-            )));
+/// An agent of an earlier release lacks some routes.
+pub fn needs_new_agent(error: ClientError) -> CommandError {
+    match error {
+        ClientError::Api { code: 404, ref message, .. }
+            if *message == api::errors::ApiError::NoSuchPath.to_string() =>
+        {
+            CommandError::Remote(
+                "the agent is older than this command: upgrade its node, or use that node's own 'skein'"
+                    .into(),
+            )
         }
-        if is_up(pod) && is_container(pod) {
-            // Free the ports and volumes for the next container. An unresponsive node stops this one later.
-            let _ = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
-        }
-        delete(client, pod, self.volumes).await
+        error => error.into(),
     }
 }
 
@@ -302,6 +310,10 @@ pub enum Container {
     /// List containers.
     #[command(visible_alias = "list", visible_alias = "ps")]
     Ls(Ps),
+    /// Create a container without starting it.
+    Create(Box<super::run::Flags>),
+    /// Rename a container.
+    Rename(Rename),
     /// Create and run a container from an image.
     Run(Box<Run>),
     /// Run a command in a running container.
@@ -320,6 +332,10 @@ pub enum Container {
     Restart(Stop),
     /// Send a signal to containers.
     Kill(Kill),
+    /// Freeze all processes of containers.
+    Pause(Named),
+    /// Resume paused containers.
+    Unpause(Named),
     /// Remove containers.
     #[command(alias = "remove")]
     Rm(Rm),
@@ -341,6 +357,8 @@ impl Container {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         match self {
             Container::Ls(ps) => ps.run(client).await?,
+            Container::Create(flags) => return Ok(flags.run(client).await),
+            Container::Rename(rename) => rename.run(client).await?,
             Container::Run(run) => return Ok(run.run(client).await),
             Container::Exec(exec) => return exec.run(client).await,
             Container::Attach(attach) => return attach.run(client).await,
@@ -356,6 +374,8 @@ impl Container {
             Container::Start(start) => return start.run(client).await,
             Container::Restart(stop) => stop.restart(client).await?,
             Container::Kill(kill) => kill.run(client).await?,
+            Container::Pause(named) => named.pause(client, true).await?,
+            Container::Unpause(named) => named.pause(client, false).await?,
             Container::Rm(rm) => rm.run(client).await?,
             Container::Wait(named) => named.wait(client).await?,
             Container::Port(named) => named.port(client).await?,

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{CommandError, Scope, pods};
 use crate::client::{Client, ClientError, escape, start};
+use crate::output;
 use crate::terminal::Raw;
 
 /// Ctrl-P Ctrl-Q
@@ -24,6 +25,9 @@ pub struct Exec {
     pod: String,
     #[command(flatten)]
     options: StreamOptions,
+    /// Run the command in the background, without input or output.
+    #[arg(short, long)]
+    detach: bool,
     /// Set an environment variable: NAME=VALUE, or NAME to take the value from your environment.
     #[arg(short, long, value_name = "VARIABLE")]
     env: Vec<String>,
@@ -45,6 +49,22 @@ pub struct Attach {
     options: StreamOptions,
 }
 
+/// What connects a client to a container's first process.
+#[derive(Debug, Clone, Copy)]
+pub struct Streams {
+    pub stdin: bool,
+    pub stdout: bool,
+    pub stderr: bool,
+    /// Signals to the client are forwarded to the container.
+    pub signals: bool,
+}
+
+impl Streams {
+    pub fn all(stdin: bool) -> Streams {
+        Streams { stdin, stdout: true, stderr: true, signals: true }
+    }
+}
+
 #[derive(Debug, Args)]
 struct StreamOptions {
     #[command(flatten)]
@@ -58,10 +78,18 @@ struct StreamOptions {
     /// Allocate a pseudo-terminal.
     #[arg(short = 't', long)]
     tty: bool,
+    #[arg(skip = true)]
+    stdout: bool,
+    #[arg(skip = true)]
+    stderr: bool,
 }
 
 impl Exec {
-    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+    pub async fn run(mut self, client: &Client) -> Result<ExitCode, CommandError> {
+        if self.detach && (self.options.stdin || self.options.tty) {
+            output::warn("--stdin (-i) and --tty (-t) have no effect with --detach");
+            (self.options.stdin, self.options.tty) = (false, false);
+        }
         let words = self.command.iter().map(|word| format!("&command={}", escape(word)));
         let variables = self.env.iter().filter_map(|line| match line.contains('=') {
             true => Some(line.clone()),
@@ -69,6 +97,7 @@ impl Exec {
         });
         let more =
             variables.map(|line| ("env", Some(line))).chain([("workdir", self.workdir), ("user", self.user)]);
+        let more = more.chain([("detach", self.detach.then(|| "true".into()))]);
         let more = more.filter_map(|(name, value)| Some(format!("&{name}={}", escape(&value?))));
         self.options.run(client, "exec", &self.pod, &words.chain(more).collect::<String>()).await
     }
@@ -89,11 +118,16 @@ impl Attach {
 }
 
 /// Attaches to a pod's only container. Returns no exit code if the user detaches.
-pub async fn attach_to(client: &Client, pod: &Value, stdin: bool) -> Result<Option<ExitCode>, CommandError> {
+pub async fn attach_to(
+    client: &Client,
+    pod: &Value,
+    streams: Streams,
+) -> Result<Option<ExitCode>, CommandError> {
     let text = |pointer| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
     let scope = Scope { namespace: text("/metadata/namespace").into() };
     let tty = pod["spec"]["containers"][0]["tty"] == true && std::io::stdin().is_terminal();
-    let options = StreamOptions { scope, container: None, stdin, tty };
+    let Streams { stdin, stdout, stderr, .. } = streams;
+    let options = StreamOptions { scope, container: None, stdin, tty, stdout, stderr };
     options.carry(client, "attach", [text("/metadata/name"), text("/spec/containers/0/name")], "").await
 }
 
@@ -161,16 +195,21 @@ impl StreamOptions {
             start(pass_input(frames, (self.tty && what == "attach").then_some(leave)));
         }
         tokio::select! {
-            code = show_output(reader) => code.map(Some),
+            code = show_output(reader, self) => code.map(Some),
             Ok(()) = left => Ok(None),
         }
     }
 }
 
-async fn show_output(mut reader: impl AsyncRead + Unpin) -> Result<ExitCode, CommandError> {
+async fn show_output(
+    mut reader: impl AsyncRead + Unpin,
+    options: &StreamOptions,
+) -> Result<ExitCode, CommandError> {
     let (mut out, mut err) = (tokio::io::stdout(), tokio::io::stderr());
     while let Some(frame) = read_frame(&mut reader).await {
         match frame {
+            ExecFrame::Stdout(_) if !options.stdout => {}
+            ExecFrame::Stderr(_) if !options.stderr => {}
             ExecFrame::Stdout(bytes) => match write(&mut out, &bytes).await {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
                 written => written?,
@@ -179,7 +218,7 @@ async fn show_output(mut reader: impl AsyncRead + Unpin) -> Result<ExitCode, Com
             ExecFrame::Stderr(bytes) => drop(write(&mut err, &bytes).await),
             ExecFrame::Exit(code) => return Ok(ExitCode::from(u8::try_from(code).unwrap_or(255))),
             ExecFrame::Failed(why) => return Err(CommandError::Remote(why)),
-            ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } => {}
+            ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {}
         }
     }
     Err(ClientError::Broken("stream closed without an exit status".into()).into())

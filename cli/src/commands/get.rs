@@ -1,8 +1,7 @@
-//! `skein get` and `skein events`: list and watch objects. The output is formatted in `shape`.
+//! `skein get`: lists and watches objects. The output is formatted in `shape`.
 
 mod shape;
 
-use api::typed::OwnerReference;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -365,58 +364,8 @@ fn document(object: &Value, format: Format) -> String {
     }
 }
 
-#[derive(Debug, Args)]
-pub struct Events {
-    #[command(flatten)]
-    scope: Scope,
-    /// List events in all namespaces.
-    #[arg(short = 'A', long)]
-    all_namespaces: bool,
-    /// Show only the events of this resource: KIND/NAME.
-    #[arg(value_name = "KIND/NAME", long = "for")]
-    of: Option<String>,
-}
-
-impl Events {
-    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let kind = resources::kind("events")?;
-        let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
-        let (mut path, mut subject) = (kind.path(namespace), None);
-        if let Some(of) = &self.of {
-            let resolved = resources::resolve(client, std::slice::from_ref(of)).await?;
-            for (kind, name) in resolved {
-                subject = Some(kind);
-                let selector = format!(
-                    "involvedObject.kind={},involvedObject.name={}",
-                    kind.kind,
-                    name.unwrap_or_default()
-                );
-                path = format!("{path}?fieldSelector={}", escape(&selector));
-            }
-        }
-        let mut table = client
-            .table(&format!("{path}{}includeObject=Object", if path.contains('?') { "&" } else { "?" }))
-            .await?;
-        if let (Some(kind), Some(rows)) = (subject, table.get_mut("rows").and_then(Value::as_array_mut)) {
-            // The selector also matches a kind of the same name in another group.
-            rows.retain(|row| OwnerReference::new(&row["object"]["involvedObject"]).is(kind));
-        }
-        sort_by_time(&mut table);
-        output::print(&output::table(&table, false, self.all_namespaces));
-        Ok(())
-    }
-}
-
-fn sort_by_time(table: &mut Value) {
-    if let Some(rows) = table.get_mut("rows").and_then(Value::as_array_mut) {
-        rows.sort_by_key(|row| row["object"]["lastTimestamp"].as_str().unwrap_or("").to_string());
-    } else {
-        *table = with_rows(table.take(), Vec::new());
-    }
-}
-
 /// Sets the rows of a table. A value that is not an object is replaced with one.
-fn with_rows(table: Value, rows: Vec<Value>) -> Value {
+pub(super) fn with_rows(table: Value, rows: Vec<Value>) -> Value {
     let mut fields = match table {
         Value::Object(fields) => fields,
         _ => serde_json::Map::new(),

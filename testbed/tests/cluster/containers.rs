@@ -72,27 +72,27 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
 }
 
 /// Types lines in a namespace of its own.
-struct User<'a>(&'a World, &'a str);
+pub struct User<'a>(&'a World, &'a str);
 
 impl<'a> User<'a> {
-    fn new(world: &'a World, namespace: &'a str) -> User<'a> {
+    pub fn new(world: &'a World, namespace: &'a str) -> User<'a> {
         world.run(0, &["skein", "create", "namespace", namespace]);
         User(world, namespace)
     }
 
-    fn ends(&self, line: &str) -> (i32, String) {
+    pub fn ends(&self, line: &str) -> (i32, String) {
         ends(self.0, &line.replace("skein ", &format!("skein -n {} ", self.1)))
     }
 
     #[track_caller]
-    fn says(&self, line: &str) -> String {
+    pub fn says(&self, line: &str) -> String {
         let (code, said) = self.ends(line);
         assert_eq!(code, 0, "{line}: {said}");
         said
     }
 
     #[track_caller]
-    fn fails(&self, line: &str, wanted: i32, words: &str) {
+    pub fn fails(&self, line: &str, wanted: i32, words: &str) {
         let (code, said) = self.ends(line);
         assert!(code == wanted && said.contains(words), "{line}: {code}: {said}");
     }
@@ -118,7 +118,7 @@ pub fn docker_s_run_ends_with_the_reason_where_nothing_can_run(world: &World) {
     let user = User::new(world, "refused");
     user.fails("skein run --node typo small:1", 125, "skein node ls");
     user.fails("skein run -d --restart always small:1 nope", 127, "nope");
-    user.fails("skein run -d -p 5000:80 small:1", 125, "in use by another program on the node");
+    user.fails("skein run -d -p 5000:80 small:1", 125, "in use by skein's built-in registry");
     assert_eq!(user.says("skein ps -aq"), "");
     user.says("skein run -d --name first -p 80 small:1 httpd -f -h /www");
     let port = user
@@ -173,7 +173,7 @@ fn containers_outlast_their_agent_and_move_or_wait_when_their_machine_dies() {
     for (name, flags) in [
         ("moves", "--restart always --reschedule"),
         ("waits", "--restart always"),
-        ("rests", "--restart always"),
+        ("rests", "--restart unless-stopped"),
         ("ends", ""),
     ] {
         user.says(&format!(

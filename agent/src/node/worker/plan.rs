@@ -1,10 +1,11 @@
 //! Computes the next action for a pod on this node (start, restart with back-off, stop or remove) as a pure
 //! function of its desired and actual state.
 
+use api::containers::lifecycle;
 use api::typed::{Container, Pod, RestartPolicy};
 use api::{Object, containers};
 
-use super::fields::{deletion_grace, has_ended, is_sidecar, reported, termination_grace};
+use super::fields::{deletion_grace, first_container, has_ended, is_sidecar, reported, termination_grace};
 
 /// First wait of the back-off; it doubles with each restart.
 pub const BACK_OFF_FIRST_MS: i64 = 10_000;
@@ -64,6 +65,10 @@ pub struct Facts {
     pub released: bool,
     /// The node is shutting down.
     pub shutdown: bool,
+    /// A Docker-style container has its files here, and has not run yet.
+    pub prepared: bool,
+    /// The processes of a running Docker-style container are frozen at a user's request.
+    pub paused: bool,
     pub containers: Vec<ContainerFact>,
     pub now: i64,
 }
@@ -73,6 +78,10 @@ pub struct Facts {
 pub enum Step {
     /// Create the sandbox and attach it to the network.
     Sandbox,
+    /// Prepare the image, volumes and root file system of a Docker-style container, without starting it.
+    Create,
+    /// Freeze or thaw a Docker-style container.
+    Pause(bool),
     /// Start an attempt of a container.
     Start { container: String, attempt: u32 },
     /// Remove a container that a previous agent created only partly.
@@ -136,13 +145,36 @@ fn first_attempt(pod: &Object, name: &str) -> u32 {
 
 /// Decides for a pod that should run here; `None` when its object is gone.
 pub fn next(pod: Option<&Object>, facts: &Facts) -> Step {
+    let step = reconcile(pod, facts);
+    match pod.is_some_and(|pod| wants_pause(pod, facts)) {
+        paused if paused != facts.paused && matches!(step, Step::Wait { .. }) => Step::Pause(paused),
+        _ => step,
+    }
+}
+
+/// Whether a user has paused the attempt that is running.
+fn wants_pause(pod: &Object, facts: &Facts) -> bool {
+    let name = first_container(pod).name();
+    let is_paused = |id, fact: &ContainerFact| {
+        fact.name == name
+            && matches!(fact.state, ContainerState::Running { .. })
+            && id == container_id(pod, name, fact.attempt)
+    };
+    let id = containers::said(pod, lifecycle::PAUSE).filter(|_| containers::is(pod, containers::CONTAINER));
+    id.is_some_and(|id| facts.containers.iter().any(|fact| is_paused(id, fact)))
+}
+
+/// The ID of one attempt of a container.
+pub fn container_id(pod: &Object, name: &str, attempt: u32) -> String {
+    format!("skein://{}/{name}/{attempt}", pod.uid())
+}
+
+fn reconcile(pod: Option<&Object>, facts: &Facts) -> Step {
     match pod {
         None => leave(None, facts, 0, false),
         Some(pod) if pod.is_deleting() => leave(Some(pod), facts, grace_left(pod, facts), true),
         Some(pod) if is_terminal(pod) => ended(pod, facts),
-        Some(pod) if let Some(grace_seconds) = containers::stopped(pod) => {
-            stop(Some(pod), facts, grace_seconds).unwrap_or(Step::Wait { until: None })
-        }
+        Some(pod) if let Some(grace_seconds) = containers::stopped(pod) => stopped(pod, facts, grace_seconds),
         Some(pod) if facts.shutdown => halt(pod, facts),
         // Only sidecars are left. The pod is released once its status shows that it has ended.
         Some(pod) if over(pod, facts) => halt(pod, facts),
@@ -192,6 +224,17 @@ fn leave(pod: Option<&Object>, facts: &Facts, grace_seconds: i64, forget: bool) 
         () if let Some(stop) = stop(pod, facts, grace_seconds) => stop,
         () if facts.known => Step::Remove,
         () if forget => Step::Forget,
+        () => Step::Wait { until: None },
+    }
+}
+
+/// Keeps a container that a user has stopped, or has not started yet, from running.
+fn stopped(pod: &Object, facts: &Facts, grace_seconds: i64) -> Step {
+    let has_not_run = containers::is(pod, containers::CONTAINER) && facts.containers.is_empty();
+    match () {
+        () if let Some(stop) = stop(Some(pod), facts, grace_seconds) => stop,
+        () if has_not_run && facts.attached => Step::Detach,
+        () if has_not_run && lifecycle::is_unstarted(pod) && !facts.prepared => Step::Create,
         () => Step::Wait { until: None },
     }
 }
@@ -291,6 +334,8 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
         return start(first_attempt(pod, name));
     };
     match found.state {
+        // A start replaces the partial attempt too, and keeps the container's files.
+        ContainerState::Stale if containers::is(pod, containers::CONTAINER) => start(found.attempt),
         ContainerState::Stale => Considered::Do(Step::Discard { container: name.into() }),
         ContainerState::Running { .. } if found.replaced => Considered::Do(Step::Stop {
             containers: vec![name.into()],
@@ -309,213 +354,4 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::{Value, json};
-
-    fn pod(policy: &str, extra: Value) -> Object {
-        let mut pod =
-            Object(json!({"spec": {"restartPolicy": policy, "containers": [{"name": "a"}, {"name": "b"}]}}));
-        if let Some(map) = extra.as_object() {
-            for (key, value) in map {
-                pod.0[key] = value.clone();
-            }
-        }
-        pod
-    }
-
-    fn fact(name: &str, attempt: u32, state: ContainerState) -> ContainerFact {
-        let started = matches!(state, ContainerState::Running { .. });
-        ContainerFact { name: name.into(), attempt, streak: attempt, state, started, replaced: false }
-    }
-
-    fn facts(containers: Vec<ContainerFact>, now: i64) -> Facts {
-        Facts { sandboxed: true, known: true, containers, now, ..Facts::default() }
-    }
-
-    const UP: ContainerState = ContainerState::Running { since: 0 };
-
-    fn start(container: &str, attempt: u32) -> Step {
-        Step::Start { container: container.into(), attempt }
-    }
-
-    #[test]
-    fn sandbox_first_then_containers_in_order() {
-        let pod = pod("Always", json!({}));
-        assert_eq!(next(Some(&pod), &Facts::default()), Step::Sandbox);
-        assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 0));
-        assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), start("b", 0));
-        let both = vec![fact("a", 0, UP), fact("b", 0, UP)];
-        assert_eq!(next(Some(&pod), &facts(both, 0)), Step::Wait { until: None });
-    }
-
-    #[test]
-    fn the_first_restart_is_immediate_and_later_ones_back_off() {
-        let pod = pod("Always", json!({}));
-        let exited = |attempt| {
-            vec![
-                fact("a", attempt, ContainerState::Exited { code: 1, started: 900, finished: 1_000 }),
-                fact("b", 0, UP),
-            ]
-        };
-        assert_eq!(next(Some(&pod), &facts(exited(0), 1_000)), start("a", 1));
-        assert_eq!(next(Some(&pod), &facts(exited(1), 1_000)), Step::Wait { until: Some(11_000) });
-        assert_eq!(next(Some(&pod), &facts(exited(1), 11_000)), start("a", 2));
-        let reported = |attempt| backing_off(&pod, &facts(exited(attempt), 1_000)).count();
-        assert_eq!((reported(0), reported(1)), (0, 1));
-        assert_eq!(next(Some(&pod), &facts(exited(3), 1_000)), Step::Wait { until: Some(41_000) });
-        assert_eq!(next(Some(&pod), &facts(exited(40), 1_000)), Step::Wait { until: Some(301_000) });
-    }
-
-    #[test]
-    fn the_back_off_resets_after_a_long_run() {
-        assert_eq!(back_off(5, BACK_OFF_RESET_MS), 0);
-        assert_eq!(back_off(streak(5, BACK_OFF_RESET_MS), 0), BACK_OFF_FIRST_MS);
-        assert_eq!(back_off(streak(1, 0), 0), 2 * BACK_OFF_FIRST_MS);
-    }
-
-    #[test]
-    fn attempts_continue_from_the_status_if_the_runtime_has_no_record() {
-        let status = json!([{"name": "a", "restartCount": 3, "containerID": "skein://u/a/3"}, {"name": "b", "restartCount": 0}]);
-        let pod = pod("Always", json!({"status": {"containerStatuses": status}}));
-        assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 4));
-        assert_eq!(next(Some(&pod), &facts(vec![fact("a", 4, UP)], 0)), start("b", 0));
-    }
-
-    #[test]
-    fn a_rescheduled_container_starts_with_the_current_run() {
-        let pod = pod("Always", json!({"metadata": {"annotations": {containers::RUN: "3"}}}));
-        assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 3));
-    }
-
-    #[test]
-    fn the_restart_policy_decides_which_containers_restart() {
-        let done = |code| {
-            vec![fact("a", 0, ContainerState::Exited { code, started: 0, finished: 0 }), fact("b", 0, UP)]
-        };
-        assert_eq!(next(Some(&pod("Never", json!({}))), &facts(done(1), 0)), Step::Wait { until: None });
-        assert_eq!(next(Some(&pod("OnFailure", json!({}))), &facts(done(0), 0)), Step::Wait { until: None });
-        assert_eq!(next(Some(&pod("OnFailure", json!({}))), &facts(done(2), 0)), start("a", 1));
-    }
-
-    #[test]
-    fn a_changed_image_restarts_the_container_regardless_of_policy() {
-        let mut pod = pod("Never", json!({}));
-        pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
-        let after = |state| {
-            let replaced = ContainerFact { replaced: true, ..fact("a", 3, state) };
-            next(Some(&pod), &facts(vec![replaced, fact("b", 0, UP)], 0))
-        };
-        assert_eq!(after(UP), Step::Stop { containers: vec!["a".into()], grace_seconds: 7 });
-        assert_eq!(after(ContainerState::Exited { code: 143, started: 0, finished: 0 }), start("a", 4));
-    }
-
-    #[test]
-    fn init_containers_run_one_by_one_before_the_others() {
-        let mut pod = pod("Always", json!({}));
-        pod.set(&["spec", "initContainers"], json!([{"name": "i"}, {"name": "j"}]));
-        let init = |name: &str| Step::Start { container: name.into(), attempt: 0 };
-        let ok = ContainerState::Exited { code: 0, started: 0, finished: 0 };
-        assert_eq!(next(Some(&pod), &facts(vec![], 0)), init("i"));
-        assert_eq!(next(Some(&pod), &facts(vec![fact("i", 0, UP)], 0)), Step::Wait { until: None });
-        assert_eq!(next(Some(&pod), &facts(vec![fact("i", 0, ok.clone())], 0)), init("j"));
-        assert_eq!(
-            next(Some(&pod), &facts(vec![fact("i", 0, ok.clone()), fact("j", 0, ok)], 0)),
-            start("a", 0)
-        );
-    }
-
-    #[test]
-    fn a_sidecar_starts_before_and_stops_after_the_main_containers() {
-        let mut pod = pod("Never", json!({}));
-        pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}, {"name": "t", "restartPolicy": "Always"}]));
-        pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
-        let init = |name: &str, attempt| Step::Start { container: name.into(), attempt };
-        let stop = |name: &str| Step::Stop { containers: vec![name.into()], grace_seconds: 7 };
-        let exited = |code| ContainerState::Exited { code, started: 0, finished: 0 };
-        let after = |containers: &[ContainerFact]| next(Some(&pod), &facts(containers.to_vec(), 0));
-        let probed = ContainerFact { started: false, ..fact("s", 0, UP) };
-        assert_eq!(after(&[]), init("s", 0));
-        assert_eq!(after(&[probed]), Step::Wait { until: None }, "its startup probe has not succeeded");
-        let mut all = vec![fact("s", 0, UP)];
-        assert_eq!(after(&all), init("i", 0));
-        all.push(fact("i", 0, exited(0)));
-        assert_eq!(after(&all), init("t", 0));
-        all.push(fact("t", 0, UP));
-        assert_eq!(after(&all), start("a", 0));
-        all.extend([fact("a", 0, UP), fact("b", 0, UP)]);
-        all[0].state = exited(1);
-        assert_eq!(after(&all), init("s", 1), "whatever the pod's policy");
-        all[0] = fact("s", 1, UP);
-        all[3].state = exited(0);
-        assert_eq!(after(&all), Step::Wait { until: None });
-        all[4].state = exited(0);
-        assert_eq!(after(&all), stop("t"), "the last first");
-        all[2].state = exited(143);
-        assert_eq!(after(&all), stop("s"));
-        all[0].state = exited(143);
-        assert_eq!(after(&all), Step::Wait { until: None });
-    }
-
-    #[test]
-    fn sidecars_of_a_deleted_pod_stop_last_within_the_remaining_grace_period() {
-        let mut pod = pod(
-            "Always",
-            json!({"metadata": {"deletionTimestamp": "1970-01-01T00:01:40Z", "deletionGracePeriodSeconds": 30}}),
-        );
-        pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}]));
-        let stop = |name: &str, grace_seconds| Step::Stop { containers: vec![name.into()], grace_seconds };
-        let (both, last) = (vec![fact("s", 0, UP), fact("a", 0, UP)], vec![fact("s", 0, UP)]);
-        assert_eq!(next(Some(&pod), &facts(both, 70_000)), stop("a", 30));
-        assert_eq!(next(Some(&pod), &facts(last.clone(), 90_000)), stop("s", 10));
-        assert_eq!(next(Some(&pod), &facts(last, 100_000)), stop("s", 2));
-    }
-
-    #[test]
-    fn a_terminated_pod_is_released_once_and_not_restarted() {
-        let done = ContainerState::Exited { code: 0, started: 0, finished: 0 };
-        let ended = facts(vec![fact("a", 0, done.clone()), fact("b", 0, done)], 0);
-        let wait = Step::Wait { until: None };
-        let running = pod("Never", json!({"status": {"phase": "Running"}}));
-        assert_eq!(next(Some(&running), &ended), wait, "the status is written first");
-        let lost = Facts { sandboxed: false, ..ended.clone() };
-        assert_eq!(next(Some(&running), &lost), wait, "no new sandbox for what will not run");
-        let mut succeeded = pod("Never", json!({"status": {"phase": "Succeeded"}}));
-        succeeded.set(&["spec", "terminationGracePeriodSeconds"], json!(30));
-        assert_eq!(next(Some(&succeeded), &ended), Step::Release);
-        let released = Facts { sandboxed: false, released: true, ..ended };
-        assert_eq!(next(Some(&succeeded), &released), wait);
-        assert_eq!(next(None, &released), Step::Remove);
-        let evicted = facts(vec![fact("a", 0, UP)], 0);
-        let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 30 };
-        assert_eq!(next(Some(&succeeded), &evicted), stop);
-        assert_eq!(next(Some(&succeeded), &Facts::default()), wait, "a pod that never was here");
-    }
-
-    #[test]
-    fn a_node_that_shuts_down_stops_its_pods_and_starts_none() {
-        let mut pod = pod("Always", json!({}));
-        pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
-        let down = |containers| Facts { shutdown: true, ..facts(containers, 0) };
-        let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 7 };
-        assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, UP)])), stop);
-        let ended = ContainerState::Exited { code: 143, started: 0, finished: 0 };
-        assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, ended)])), Step::Wait { until: None });
-        let fresh = Facts { shutdown: true, ..Facts::default() };
-        assert_eq!(next(Some(&pod), &fresh), Step::Wait { until: None });
-    }
-
-    #[test]
-    fn a_deleted_pod_stops_then_is_removed_then_forgotten() {
-        let pod = pod(
-            "Always",
-            json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 5}}),
-        );
-        let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 5 };
-        assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), stop);
-        let ended = ContainerState::Exited { code: 0, started: 0, finished: 0 };
-        assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, ended)], 0)), Step::Remove);
-        assert_eq!(next(Some(&pod), &Facts::default()), Step::Forget);
-        assert_eq!(next(None, &Facts::default()), Step::Wait { until: None });
-    }
-}
+mod tests;

@@ -7,10 +7,13 @@ mod admission;
 mod docker_style;
 mod enforcement;
 mod error;
+mod health;
 mod hooks;
 mod lookups;
+mod observing;
 mod pulling;
 mod reporting;
+mod sandbox;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,15 +22,15 @@ use std::time::Duration;
 use api::typed::Pod;
 use api::{Object, containers};
 use runtime::ids::{ContainerName, PodUid};
+use runtime::spec::ContainerSpec;
 use runtime::state::{ContainerStatus, Exit, ExitReason, PodState};
 use runtime::{PrepareError, StartError};
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::{debug, info, warn};
 
 use super::fields::{self, has_ended, termination_grace};
-use super::host_ports::{self, OwnPorts};
-use super::plan::{self, ContainerFact, Facts, Step};
-use super::probes::{Effect, Input, ProbeId, Probes, Running};
+use super::plan::{self, Step};
+use super::probes::{Effect, Input, ProbeId, Probes};
 use super::probing;
 use super::shared::Shared;
 use super::status::{self, Reason, Waiting};
@@ -36,12 +39,13 @@ use super::{claims, spec};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::node::fabric::{self, FabricError};
+use crate::node::fabric::FabricError;
 use crate::node::worker::PodHost;
 use crate::objects::Target;
 use crate::objects::sealed::Opener;
 use crate::store::{Subscription, TransactionBuilder, decode_object};
 use error::{ActError, failed};
+use observing::{attached_before, facts, ran_for, running};
 use pulling::Pulling;
 
 /// The longest delay before a failed action is retried.
@@ -91,6 +95,7 @@ pub struct PodTask {
     /// The network is attached, including host ports.
     attached: bool,
     probes: Probes,
+    checking: Option<health::Checking>,
     /// The UID of the pod that `probes` was built from.
     probed: Option<String>,
     ended_probes: mpsc::UnboundedReceiver<Input>,
@@ -142,6 +147,7 @@ impl PodTask {
             exceeded: None,
             attached: false,
             probes: Probes::default(),
+            checking: None,
             probed: None,
             ended_probes,
             probe_ended,
@@ -155,6 +161,10 @@ impl PodTask {
     pub async fn run(mut self) {
         let found = self.host.runtime.pod(&self.uid).await;
         self.attached = attached_before(found.as_ref());
+        if !self.attached {
+            // It may be a container whose start failed, which must hold no ports.
+            self.host.fabric.detach(self.uid.as_str()).await;
+        }
         if found.is_some_and(|state| state.spec.cpu_shares.is_none()) {
             self.set_cpu_weight().await;
         }
@@ -170,6 +180,7 @@ impl PodTask {
             if let Some(pod) = &pod {
                 self.last = Some(pod.clone());
                 self.forget_failures_if_stopped(pod);
+                self.start_after_boot(pod, state.as_ref()).await;
             }
             if state.is_some() && self.host.runtime.is_frozen(&self.uid) {
                 self.while_frozen(pod.as_ref()).await;
@@ -180,6 +191,8 @@ impl PodTask {
             let mut facts = facts(pod.as_ref(), state.as_ref(), &self.streaks, now);
             facts.sandboxed &= self.attached;
             facts.attached = facts.sandboxed;
+            let first = pod.as_ref().and_then(|pod| status::first(pod, state.as_ref()));
+            facts.paused = first.is_some_and(|first| self.is_paused(first));
             facts.shutdown = pod.as_ref().is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
             let deadline = pod.as_ref().and_then(plan::deadline);
             let exceeded = self.take_eviction(pod.as_ref()).await.map(|message| ("Evicted", message));
@@ -191,7 +204,8 @@ impl PodTask {
                 self.fail(pod, reason, &message).await;
                 continue;
             }
-            let failing = self.probe(pod.as_ref(), state.as_ref()).await;
+            self.check_health(pod.as_ref(), state.as_ref());
+            let failing = self.probe(pod.as_ref().filter(|_| !facts.paused), state.as_ref()).await;
             for container in &mut facts.containers {
                 let runs = matches!(container.state, plan::ContainerState::Running { .. });
                 container.started = runs && self.probes.started(&container.name);
@@ -209,6 +223,7 @@ impl PodTask {
             if let Some(pod) = &pod {
                 self.report(pod, state.as_ref()).await;
                 self.report_back_off(pod, &facts);
+                self.follow_networks(pod, state.as_ref()).await;
                 self.follow_files(pod, state.as_ref()).await;
             }
             if let Some(pod) = pod.as_ref().filter(|pod| docker_style::is_due_for_removal(pod)) {
@@ -298,7 +313,14 @@ impl PodTask {
         let wait = until.map_or(Duration::from_secs(3600), |until| {
             Duration::from_millis(u64::try_from(until - now).unwrap_or(0))
         });
-        let probe = self.probes.next().map(|due| Duration::from_millis(due.saturating_sub(clock::millis())));
+        let check = self.checking.as_ref().and_then(health::Checking::due);
+        let probe = self
+            .probes
+            .next()
+            .into_iter()
+            .chain(check)
+            .min()
+            .map(|due| Duration::from_millis(due.saturating_sub(clock::millis())));
         let wait = probe.map_or(wait, |probe| probe.min(wait));
         self.wait_for_change(if self.needs_retry { wait.min(RETRY_MAX) } else { wait }).await;
     }
@@ -340,6 +362,10 @@ impl PodTask {
                 self.sandbox_or_reason(pod).await
             }
             Step::Sandbox => self.sandbox(pod.ok_or_else(|| failed("the pod was removed"))?).await,
+            Step::Create => self.create(pod.ok_or_else(|| failed("the pod was removed"))?).await,
+            Step::Pause(paused) => {
+                self.set_paused(pod.ok_or_else(|| failed("the pod was removed"))?, *paused).await
+            }
             Step::Start { container, attempt } => {
                 let pod = pod.ok_or_else(|| failed("the pod was removed"))?.clone();
                 self.start(&pod, container, *attempt).await
@@ -349,7 +375,7 @@ impl PodTask {
                 runtime.remove_container(&self.uid, &name).await.map_err(failed)
             }
             Step::Stop { containers, grace_seconds } => tokio::select! {
-                stopped = self.stop(pod, containers, *grace_seconds) => stopped,
+                stopped = self.resume_and_stop(pod, containers, *grace_seconds) => stopped,
                 () = self.grace_shortened(*grace_seconds) => Ok(()),
             },
             Step::Release => {
@@ -374,33 +400,13 @@ impl PodTask {
         }
     }
 
-    async fn sandbox(&mut self, pod: &Object) -> Result<(), ActError> {
-        self.attached = false;
-        let address = self.address(pod).map_err(ActError::Sandbox)?;
-        let refused = |error: &dyn std::fmt::Display| ActError::Sandbox(error.to_string());
-        let resolv_conf = crate::node::resolv_conf::read();
-        let host_name = nix::unistd::gethostname().unwrap_or_default();
-        let network = self.cluster.network();
-        let spec =
-            spec::sandbox(pod, &address.to_string(), &host_name.to_string_lossy(), &resolv_conf, network);
-        let mut spec = spec.map_err(|error| refused(&error))?;
-        spec.namespace_uid = crate::node::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
-        let mesh = self.cluster.identity.member.address.port();
-        let taken = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan: network.vxlan_port };
-        spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;
-        self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
-        let sandbox = self.host.runtime.create_pod(spec.clone()).await.map_err(failed)?;
-        if let Some(netns) = sandbox.network_namespace {
-            let local = fabric::local_pod(&spec, address, netns);
-            let began = clock::millis();
-            self.host.fabric.attach(local).await.map_err(ActError::Network)?;
-            debug!(pod = %self.title(), took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
-        }
-        self.attached = true;
-        Ok(())
-    }
-
-    async fn start(&mut self, pod: &Object, name: &str, attempt: u32) -> Result<(), ActError> {
+    /// Gets the volumes and the image that an attempt needs, and builds its spec.
+    async fn container_spec(
+        &mut self,
+        pod: &Object,
+        name: &str,
+        attempt: u32,
+    ) -> Result<ContainerSpec, ActError> {
         let problem = |reason, message| ActError::Container { name: name.into(), reason, message };
         let located = claims::located(&self.host.objects, &self.host.runtime, pod).await;
         let pod = &located.map_err(|message| match self.awaits_volume(pod) {
@@ -413,12 +419,18 @@ impl PodTask {
             |error: &dyn std::fmt::Display| problem(Reason::CreateContainerConfigError, error.to_string());
         self.load_data_keys(pod).await.map_err(|error| unready(&error))?;
         self.tokens.settled().await;
-        let spec = self
-            .with_context(pod, |context| spec::container(pod, container, attempt, image, context))
-            .map_err(|error| unready(&error))?;
+        self.with_context(pod, |context| spec::container(pod, container, attempt, image, context))
+            .map_err(|error| unready(&error))
+    }
+
+    async fn start(&mut self, pod: &Object, name: &str, attempt: u32) -> Result<(), ActError> {
+        let problem = |reason, message| ActError::Container { name: name.into(), reason, message };
+        let spec = self.container_spec(pod, name, attempt).await?;
         if let Some(state) = self.host.runtime.pod(&self.uid).await
             && let Some(ended) = state.containers.iter().find(|state| state.name.as_str() == name)
             && let ContainerStatus::Exited(exit) = &ended.status
+            // The record of a created container has the number of its first attempt.
+            && ended.attempt != attempt
         {
             self.earlier.insert(name.into(), exit.clone());
             if exit.reason != ExitReason::ShimLost {
@@ -426,6 +438,9 @@ impl PodTask {
                 let is_replaced = status::is_replaced(pod, ended);
                 *streak = if is_replaced { 0 } else { plan::streak(*streak, ran_for(exit)) };
             }
+        }
+        for message in self.host.runtime.unmet_limits(&spec) {
+            Report::warning(Pod::KIND, pod, "LimitNotApplied", &message).send_later(&self.cluster);
         }
         let awaits_viewer = spec.awaits_viewer;
         match self.host.runtime.start_container(&self.uid, spec).await {
@@ -485,107 +500,11 @@ impl PodTask {
     }
 }
 
-/// Whether a previous agent's sandbox is attached, which the fabric does at startup. Its host ports may have been
-/// rejected unless a container has been created, and attaching again is harmless.
-fn attached_before(state: Option<&PodState>) -> bool {
-    state.is_none_or(|state| state.spec.port_mappings.is_empty() || !state.containers.is_empty())
-}
-
 /// Stops a container that failed a probe. The probe's grace period overrides the pod's.
 fn stop_unhealthy(pod: &Object, which: &ProbeId) -> Step {
     let own = which.kind.of(fields::container(pod, &which.container)).termination_grace_period_seconds();
     Step::Stop {
         containers: vec![which.container.clone()],
         grace_seconds: own.unwrap_or(termination_grace(pod)),
-    }
-}
-
-/// The running containers, with the probe results that the pod's status has for the same attempts.
-fn running(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
-    let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
-    let up = containers.iter().filter(|state| matches!(state.status, ContainerStatus::Running(_)));
-    let running = up.map(|state| {
-        let reported = status::of_attempt(pod, state);
-        Running {
-            container: state.name.as_str().into(),
-            attempt: state.attempt,
-            was_started: reported.is_some_and(|status| status.started() == Some(true)),
-            was_ready: reported.is_some_and(|status| status.ready()),
-        }
-    });
-    running.collect()
-}
-
-fn millis(time: runtime::clock::Timestamp) -> i64 {
-    time.nanos() / 1_000_000
-}
-
-fn ran_for(exit: &Exit) -> i64 {
-    exit.started_at.map_or(0, |started| millis(exit.finished_at) - millis(started))
-}
-
-fn facts(pod: Option<&Object>, state: Option<&PodState>, streaks: &BTreeMap<String, u32>, now: i64) -> Facts {
-    let Some(state) = state else { return Facts { now, ..Facts::default() } };
-    // A container that was lost with its shim or node has not failed.
-    let is_lost = |status: &ContainerStatus| matches!(status, ContainerStatus::Exited(exit) if exit.reason == ExitReason::ShimLost);
-    let streak = |name: &str| streaks.get(name).copied().unwrap_or(0);
-    let containers = state.containers.iter().map(|container| ContainerFact {
-        name: container.name.as_str().into(),
-        attempt: container.attempt,
-        streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },
-        started: false,
-        replaced: pod.is_some_and(|pod| status::is_replaced(pod, container)),
-        state: match &container.status {
-            ContainerStatus::Creating => plan::ContainerState::Stale,
-            ContainerStatus::Running(started) => {
-                plan::ContainerState::Running { since: millis(started.started_at) }
-            }
-            ContainerStatus::Exited(exit) => {
-                let finished = millis(exit.finished_at);
-                plan::ContainerState::Exited { code: exit.code, started: finished - ran_for(exit), finished }
-            }
-        },
-    });
-    Facts {
-        sandboxed: state.sandboxed,
-        known: true,
-        released: state.released,
-        containers: containers.collect(),
-        now,
-        ..Facts::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use runtime::spec::{PodSpec, PortMapping, PortProtocol};
-    use runtime::state::ContainerState;
-
-    use super::*;
-
-    #[test]
-    fn a_pod_with_host_ports_is_reattached_until_a_container_exists() {
-        let mapping = PortMapping {
-            protocol: PortProtocol::Tcp,
-            host_port: 8080,
-            container_port: 80,
-            host_address: None,
-        };
-        let created = ContainerState {
-            name: ContainerName::new("c").unwrap(),
-            attempt: 0,
-            image: images::Digest::of(b"image"),
-            image_name: None,
-            status: ContainerStatus::Creating,
-        };
-        let before = |port_mappings: &[PortMapping], containers: &[ContainerState]| {
-            let mut spec = PodSpec::new(PodUid::new("a-1").unwrap(), "default", "a");
-            spec.port_mappings = port_mappings.to_vec();
-            let containers = containers.to_vec();
-            attached_before(Some(&PodState { spec, sandboxed: true, released: false, containers }))
-        };
-        assert!(before(&[], &[]));
-        assert!(before(&[mapping], std::slice::from_ref(&created)));
-        assert!(!before(&[mapping], &[]));
     }
 }

@@ -4,6 +4,8 @@
 //! This is a synchronous core: `super::probing` runs the probes, and times are milliseconds of a monotonic
 //! clock.
 
+pub mod health;
+
 use std::collections::BTreeMap;
 
 use api::Object;

@@ -119,19 +119,31 @@ async fn http_get(target: &Target, stream: impl AsyncRead + AsyncWrite + Unpin) 
 async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
     let args = Probe::new(&target.probe).exec().command().map(String::from).collect();
     let name = ContainerName::new(Container::new(&target.container).name()).map_err(|e| e.to_string())?;
-    let session = runtime.exec(&target.uid, &name, ExecSpec { args, ..ExecSpec::default() }).await;
-    let mut session = session.map_err(|error| error.to_string())?;
-    let (out, err) = (Reader::of(session.stdout), Reader::of(session.stderr));
-    let code = session.end.wait().await.map_err(|error| error.to_string())?;
+    let (code, output) = command(runtime, &target.uid, &name, args).await?;
     if code == 0 {
         return Ok(());
     }
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim().to_string();
-    // Later output of a background process is not awaited.
-    let output = async { (out.kept().await, err.kept().await) };
-    let output = tokio::time::timeout(Duration::from_millis(200), output).await;
-    let output = output.map(|(out, err)| format!("{} {}", text(out), text(err)));
-    Err(format!("the command exited with code {code}: {}", output.unwrap_or_default().trim()))
+    let [out, err] = output.await;
+    Err(format!("the command exited with code {code}: {}", format!("{} {}", out.trim(), err.trim()).trim()))
+}
+
+/// Runs a command in a container. Returns its exit code, and then the beginnings of both outputs.
+pub async fn command(
+    runtime: &Runtime,
+    uid: &PodUid,
+    name: &ContainerName,
+    args: Vec<String>,
+) -> Result<(i32, impl Future<Output = [String; 2]> + use<>), String> {
+    let session = runtime.exec(uid, name, ExecSpec { args, ..ExecSpec::default() }).await;
+    let mut session = session.map_err(|error| error.to_string())?;
+    let (out, err) = (Reader::of(session.stdout), Reader::of(session.stderr));
+    let code = session.end.wait().await.map_err(|error| error.to_string())?;
+    Ok((code, async {
+        // Later output of a background process is not awaited.
+        let output = async { [out.kept().await, err.kept().await] };
+        let output = tokio::time::timeout(Duration::from_millis(200), output).await.unwrap_or_default();
+        output.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    }))
 }
 
 /// Reads one output of a command. Dropping it closes the pipe, even if a process still writes to it.

@@ -1,22 +1,26 @@
 //! Computes a pod's `PodStatus`: phase, conditions and container states. The next action is computed in
 //! [`super::plan`].
 
+mod docker_style;
+
 use std::collections::BTreeMap;
 
+use api::containers::lifecycle::Health;
 use api::typed::{
     ConditionStatus, Container, ContainerStatus as Reported, Pod, PodCondition, PodPhase, PodStatus,
     RestartPolicy,
 };
 use api::{Object, containers, duration};
 use jiff::Timestamp;
-use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason};
+use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::fields::{first_container, has_ended, is_sidecar, non_empty, reported};
-use super::plan::{init_policy, is_terminal, restarts};
+use super::plan::{self, init_policy, is_terminal, restarts};
 use super::probes::Probes;
 use super::readiness_gates;
+pub use docker_style::has_not_run;
 
 /// Why a container is not running. The status shows the variant's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -48,6 +52,9 @@ pub struct Observed<'a> {
     pub probes: &'a Probes,
     /// The exit of each container's previous attempt.
     pub earlier: &'a BTreeMap<String, Exit>,
+    /// The health of a running Docker-style container with a check.
+    pub health: Option<&'a Health>,
+    pub is_paused: bool,
     pub now: Timestamp,
 }
 
@@ -128,6 +135,11 @@ pub fn shows_all_terminated(pod: &Object, containers: &[ContainerState]) -> bool
     containers.iter().all(|container| reported(pod, container.name.as_str()).state().terminated().exists())
 }
 
+/// The runtime's state of the pod's first container.
+pub fn first<'a>(pod: &Object, state: Option<&'a PodState>) -> Option<&'a ContainerState> {
+    state?.containers.iter().find(|container| container.name.as_str() == first_container(pod).name())
+}
+
 /// The pod's status entry for this attempt of a container.
 pub fn of_attempt<'a>(pod: &'a Object, state: &ContainerState) -> Option<Reported<'a>> {
     Some(reported(pod, state.name.as_str()))
@@ -164,7 +176,7 @@ fn container(
     seen: &Observed<'_>,
 ) -> Value {
     let (name, old) = (spec.name(), reported(pod, spec.name()));
-    let found = seen.containers.iter().find(|state| state.name.as_str() == name);
+    let found = seen.containers.iter().find(|state| state.name.as_str() == name && !has_not_run(pod, state));
     let waiting = |reason: Reason| match (failure_reason(pod), seen.waiting.get(name)) {
         (Some(reason), _) => json!({"waiting": {"reason": reason}}),
         (None, Some(waiting)) => json!({"waiting": waiting}),
@@ -216,9 +228,8 @@ fn container(
     status
 }
 
-/// The ID of one attempt of a container.
 fn container_id(pod: &Object, state: &ContainerState) -> String {
-    format!("skein://{}/{}/{}", pod.uid(), state.name.as_str(), state.attempt)
+    plan::container_id(pod, state.name.as_str(), state.attempt)
 }
 
 fn seconds(time: runtime::clock::Timestamp) -> String {
@@ -312,6 +323,7 @@ fn conditions(
         }
         readiness_gates::mark_applied(pod, own);
     }
+    docker_style::update(&mut list, pod, seen);
     list
 }
 
@@ -360,6 +372,8 @@ mod tests {
                 host_ip: "10.0.0.1",
                 earlier: &earlier,
                 probes: &probes,
+                health: None,
+                is_paused: false,
                 now: Timestamp::from_second(100).unwrap(),
             },
         )

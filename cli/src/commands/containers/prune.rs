@@ -53,7 +53,7 @@ impl Prune {
         let list = client.get(&resources::kind("pods")?.path(Some(&self.namespace))).await?;
         let is_over = |pod: &&Value| {
             is_container(pod)
-                && matches!(status_of(pod), Status::Ended(_))
+                && matches!(status_of(pod), Status::Ended(_) | Status::Created)
                 && filters.hold(|_, wanted| has_label(&labels(pod), wanted))
         };
         for (index, pod) in list["items"].as_array().into_iter().flatten().filter(is_over).enumerate() {

@@ -4,12 +4,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use api::Object;
-use api::containers::{ATTACHED, REMOVE, is, run};
+use api::containers::{ATTACHED, REMOVE, STOPPED, is, lifecycle, run};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::NOTHING_RAN;
+use super::{NOTHING_RAN, is_lost};
 use crate::client::{Client, ClientError, Lines, across_restart, escape, start};
 use crate::commands::{CommandError, containers, exec, resources};
 use crate::output;
@@ -24,6 +24,8 @@ const ATTACH_ATTEMPTS: usize = 300;
 /// A container's status.
 pub enum Status {
     Waiting,
+    /// It has never run, and will not until a user starts it.
+    Created,
     /// It cannot start, for this reason.
     Blocked(String),
     Running,
@@ -100,12 +102,37 @@ impl<'a> StatusWatch<'a> {
         Some((code, end["message"].as_str()?.into()))
     }
 
+    /// Waits until the node has prepared a container that is not to start yet.
+    pub async fn created(&mut self) -> Result<(), CommandError> {
+        loop {
+            match self.next().await? {
+                Status::Blocked(why) => return Err(CommandError::Remote(why)),
+                Status::Removed => return Err(CommandError::Remote("the container was removed".into())),
+                Status::Created if !lifecycle::is_prepared(&self.pod) => {}
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Waits until the node has frozen or thawed the container.
+    pub async fn paused(&mut self, wanted: bool) -> Result<(), CommandError> {
+        loop {
+            match self.next().await? {
+                Status::Blocked(why) => return Err(CommandError::Remote(why)),
+                _ if lifecycle::is_paused(&self.pod) == wanted => return Ok(()),
+                Status::Running => {}
+                _ => return Err(CommandError::Conflict("the container is no longer running".into())),
+            }
+        }
+    }
+
     /// Waits until the container has started, even if it has already exited.
     pub async fn started(&mut self) -> Result<(), CommandError> {
         loop {
             let why = match self.next().await? {
                 Status::Blocked(why) => why,
                 Status::Removed => "the container was removed".into(),
+                Status::Created => "the container was stopped before it started".into(),
                 Status::Waiting => continue,
                 _ if !self.is_current() => continue,
                 _ if let Some((_, why)) = self.cannot_run() => why,
@@ -128,31 +155,34 @@ impl<'a> StatusWatch<'a> {
     }
 
     /// Streams a started container's output until it exits or the user detaches.
-    pub async fn attach(&mut self, stdin: bool) -> Result<ExitCode, CommandError> {
-        forward_signals(self.client, &self.pod.0);
-        let Some(code) = self.output(stdin).await? else {
+    pub async fn attach(&mut self, streams: exec::Streams) -> Result<ExitCode, CommandError> {
+        if streams.signals {
+            forward_signals(self.client, &self.pod.0);
+        }
+        let Some(code) = self.output(streams).await? else {
             // Once detached, a container with `--rm` is removed by its node.
             let patch = json!({"metadata": {"annotations": {ATTACHED: null}}}).to_string().into_bytes();
             self.client.ask(Method::PATCH, &self.path()?, "application/merge-patch+json", patch).await?;
             return Ok(ExitCode::SUCCESS);
         };
-        if !is(&self.pod, REMOVE) {
-            // Wait for the status, so that the next command sees the exit. If only the reader closed, the
-            // container still runs.
-            self.is_first = true;
-            let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.stopped()).await;
-        } else if let Err(error) = containers::delete(self.client, &self.pod.0, true).await {
+        // Wait for the status, so that events and the next command see the exit. If only the reader closed, the
+        // container still runs.
+        self.is_first = true;
+        let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.stopped()).await;
+        if is(&self.pod, REMOVE)
+            && let Err(error) = containers::delete(self.client, &self.pod.0, true).await
+        {
             output::warn(&format!("could not remove the container: {error}"));
         }
         Ok(code)
     }
 
-    async fn output(&mut self, stdin: bool) -> Result<Option<ExitCode>, CommandError> {
+    async fn output(&mut self, streams: exec::Streams) -> Result<Option<ExitCode>, CommandError> {
         let mut has_broken = false;
         for _ in 0..ATTACH_ATTEMPTS {
-            match exec::attach_to(self.client, &self.pod.0, stdin).await {
+            match exec::attach_to(self.client, &self.pod.0, streams).await {
                 // Input in flight is lost.
-                Err(CommandError::Client(ClientError::Broken(_))) if stdin => break,
+                Err(CommandError::Client(ClientError::Broken(_))) if streams.stdin => break,
                 Err(CommandError::Client(ClientError::Broken(_))) => {
                     output::warn(
                         "the connection to an agent was lost: until it is back, the container's output is available only from 'skein logs'",
@@ -163,13 +193,13 @@ impl<'a> StatusWatch<'a> {
                 ended => return ended,
             }
             match self.reconnect().await? {
-                Status::Running | Status::Waiting => {}
+                Status::Running | Status::Waiting | Status::Created => {}
                 Status::Blocked(why) => return Err(CommandError::Remote(why)),
                 Status::Removed => {
                     return Err(CommandError::NotFound("the container was removed".into()));
                 }
                 Status::Ended(code) | Status::Restarting(code) => {
-                    if !has_broken {
+                    if !has_broken && streams.stdout {
                         output::write(&self.client.bytes(&format!("{}/log", self.path()?)).await?);
                     }
                     return Ok(Some(ExitCode::from(code)));
@@ -207,15 +237,11 @@ fn condition<'a>(pod: &'a Value, reason: &str) -> Option<&'a Value> {
     pod["status"]["conditions"].as_array()?.iter().find(|condition| condition["reason"] == reason)
 }
 
-/// Whether the pod's node died while it ran.
-pub fn is_lost(pod: &Value) -> bool {
-    condition(pod, "NodeLost").is_some()
-}
-
 /// A state that resolves without intervention counts as waiting.
 pub fn status_of(pod: &Value) -> Status {
     let status = &pod["status"]["containerStatuses"][0];
     let (state, waiting) = (&status["state"], &status["state"]["waiting"]);
+    let is_held = pod["metadata"]["annotations"][STOPPED].is_string();
     let blocked = |message: &Value, or: &str| {
         Status::Blocked(message.as_str().filter(|message| !message.is_empty()).unwrap_or(or).into())
     };
@@ -235,6 +261,7 @@ pub fn status_of(pod: &Value) -> Status {
         "CrashLoopBackOff" => {
             code(&status["lastState"]["terminated"]).map_or(Status::Waiting, Status::Restarting)
         }
+        "" | "ContainerCreating" if is_held && status["containerID"].is_null() => Status::Created,
         "" | "ContainerCreating" | "PodInitializing" => Status::Waiting,
         reason => blocked(&waiting["message"], reason),
     }

@@ -1,67 +1,114 @@
-//! Handles Docker-style containers, for whose start a user is waiting.
+//! Creates, pauses and removes Docker-style containers, for whose start a user is waiting.
 //!
 //! A failure to start is reported in the container's state, which ends the wait, unless it is transient.
 
-use std::io::ErrorKind;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
 
-use api::typed::{ContainerPort, Pod, Protocol};
+use api::containers::lifecycle::{self, RESTART};
+use api::typed::Pod;
 use api::{Object, containers};
 use runtime::ids::ContainerName;
+use runtime::spec::PodSpec;
+use runtime::state::{ContainerState, ContainerStatus, PodState};
 use tracing::warn;
 
 use super::{ActError, PodTask, failed};
 use crate::clock;
-use crate::node::fabric::FabricError;
-use crate::node::worker::fields::first_container;
-use crate::node::worker::status::Reason;
+use crate::events::Report;
+use crate::node::worker::fields::{first_container, has_ended};
+use crate::node::worker::status::{self, Reason};
 use crate::node::worker::{claims, plan};
 use crate::objects::Target;
+use crate::objects::container_requests::{self, Action};
 use crate::objects::delete::DeleteOptions;
 
 /// How long a container's output is held for the client that started it.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Attempts whose failure is not reported, because a container that has just stopped may still hold the
-/// ports.
-const SANDBOX_TRIES: u32 = 2;
-/// The same while a new claim gets its volume.
+/// Attempts whose failure is not reported, while a new claim gets its volume.
 const VOLUME_TRIES: u32 = 5;
 
 impl PodTask {
-    /// Creates the sandbox. A rejected sandbox holds no ports.
-    pub(super) async fn sandbox_or_reason(&mut self, pod: &Object) -> Result<(), ActError> {
-        let mut error = match first_container(pod).ports().find_map(refusal) {
-            Some(message) => failed(message),
-            None => match self.sandbox(pod).await {
-                Ok(()) => return Ok(()),
-                Err(error) => error,
-            },
-        };
-        self.host.fabric.detach(self.uid.as_str()).await;
-        if self.failures < SANDBOX_TRIES {
-            return Err(failed(error));
-        }
-        // Users know a container by its name, not by its pod's UID.
-        if let ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) = &mut error
-            && let Some(other) =
-                self.host.runtime.pods().await.iter().find(|other| other.spec.uid.as_str() == owner)
-        {
-            owner.clone_from(&other.spec.name);
-        }
-        let name = first_container(pod).name().into();
-        Err(ActError::Container { name, reason: Reason::CreatePodSandboxError, message: error.to_string() })
-    }
-
     pub(super) fn awaits_volume(&self, pod: &Object) -> bool {
         containers::is(pod, containers::CONTAINER) && self.failures < VOLUME_TRIES
     }
 
     /// Clears a stopped container's failures, so that the next start reports only its own.
     pub(super) fn forget_failures_if_stopped(&mut self, pod: &Object) {
-        if containers::stopped(pod).is_some() && !self.waiting.is_empty() {
+        if containers::stopped(pod).is_some() && !lifecycle::is_unstarted(pod) && !self.waiting.is_empty() {
             self.waiting.clear();
             self.failures = 0;
+        }
+    }
+
+    /// Prepares a container's files. It gets no sandbox, and so no address or host ports, until it starts.
+    pub(super) async fn create(&mut self, pod: &Object) -> Result<(), ActError> {
+        let name = first_container(pod).name();
+        let problem = |message| ActError::Container {
+            name: name.into(),
+            reason: Reason::CreateContainerError,
+            message,
+        };
+        let spec = self.container_spec(pod, name, 0).await?;
+        let mut sandbox = PodSpec::new(self.uid.clone(), pod.namespace(), pod.name());
+        self.set_limits(pod, &mut sandbox).await.map_err(|error| problem(error.to_string()))?;
+        self.host
+            .runtime
+            .create_container(sandbox, spec)
+            .await
+            .map_err(|error| problem(error.to_string()))?;
+        self.waiting.remove(name);
+        Ok(())
+    }
+
+    pub(super) fn is_paused(&self, container: &ContainerState) -> bool {
+        matches!(container.status, ContainerStatus::Running(_))
+            && self.host.runtime.is_paused(&self.uid, &container.name)
+    }
+
+    pub(super) async fn set_paused(&self, pod: &Object, paused: bool) -> Result<(), ActError> {
+        let name = ContainerName::new(first_container(pod).name()).map_err(failed)?;
+        self.host.runtime.set_paused(&self.uid, &name, paused).await.map_err(failed)
+    }
+
+    /// A paused container cannot handle a signal, and on cgroup v1 it cannot even be killed.
+    pub(super) async fn resume_and_stop(
+        &self,
+        pod: Option<&Object>,
+        containers: &[String],
+        grace_seconds: i64,
+    ) -> Result<(), ActError> {
+        let runtime = &self.host.runtime;
+        let names = containers.iter().filter_map(|name| ContainerName::new(name.as_str()).ok());
+        for name in names.filter(|name| runtime.is_paused(&self.uid, name)) {
+            if grace_seconds == 0 {
+                // It must not run again before it is killed. A failure is handled by the stop.
+                let _ = runtime.signal(&self.uid, &name, nix::sys::signal::Signal::SIGKILL as i32).await;
+            }
+            runtime.set_paused(&self.uid, &name, false).await.map_err(failed)?;
+        }
+        self.stop(pod, containers, grace_seconds).await
+    }
+
+    /// Starts a stopped container with the policy `always`, once per boot of the node.
+    pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
+        let (runtime, is_always) = (&self.host.runtime, containers::said(pod, RESTART) == Some("always"));
+        let Some(known) = state.filter(|_| is_always && !runtime.is_boot_marked(&self.uid)) else { return };
+        // A stop that was requested while the node was down has not been reported yet, and remains in effect.
+        let was_stopped = containers::stopped(pod).is_some() && has_ended(pod) && !pod.is_deleting();
+        if was_stopped && !known.sandboxed && status::first(pod, state).is_some() {
+            let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+            let start = Action::Start { attached: false };
+            match container_requests::submit(&self.host.objects, target, Some(pod.uid()), start).await {
+                Ok(_) => {}
+                Err(error) if error.code_and_reason().0 >= 500 => return self.needs_retry = true,
+                Err(error) => {
+                    let message = format!("Cannot start the container after the node's boot: {error}");
+                    Report::warning(Pod::KIND, pod, "Failed", &message).send_later(&self.cluster);
+                }
+            }
+        }
+        if let Err(error) = runtime.mark_boot(&self.uid) {
+            warn!(pod = %self.title(), %error, "cannot record that the container's restart policy was applied");
         }
     }
 
@@ -97,26 +144,4 @@ impl PodTask {
 pub(super) fn is_due_for_removal(pod: &Object) -> bool {
     let is = |name| containers::is(pod, name);
     plan::is_terminal(pod) && !pod.is_deleting() && is(containers::REMOVE) && !is(containers::ATTACHED)
-}
-
-/// Why a host port is unavailable. Publishing it would silently take over another program's connections.
-fn refusal(port: ContainerPort<'_>) -> Option<String> {
-    let number = u16::try_from(port.host_port()).ok().filter(|number| *number > 0)?;
-    let address = port.host_ip().parse().unwrap_or(Ipv4Addr::UNSPECIFIED);
-    let error = match port.protocol() == Protocol::UDP {
-        true => UdpSocket::bind((address, number)).err()?,
-        false => TcpListener::bind((address, number)).err()?,
-    };
-    match error.kind() {
-        ErrorKind::AddrInUse if matches!(number, 80 | 443) => Some(format!(
-            "port {number} is in use by the Ingress proxy ('skein agent --no-ingress' frees it) or by another program: run 'ss -tlpn' on the node to see which"
-        )),
-        ErrorKind::AddrInUse => Some(format!(
-            "port {number} is in use by another program on the node: choose another port, or find the program with 'ss -tulpn' on the node"
-        )),
-        ErrorKind::AddrNotAvailable => {
-            Some(format!("{address} is not an address of the node: remove it from -p"))
-        }
-        _ => None,
-    }
 }

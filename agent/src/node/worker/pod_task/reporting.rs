@@ -84,6 +84,7 @@ impl PodTask {
         let address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let sandboxed = state.is_some_and(|state| state.sandboxed);
         let pod_ip = if host_network { Some(host_ip.clone()) } else { address.filter(|_| sandboxed) };
+        let first = status::first(pod, state);
         let seen = Observed {
             containers: state.map(|state| state.containers.as_slice()).unwrap_or(&[]),
             waiting: &self.waiting,
@@ -91,9 +92,11 @@ impl PodTask {
             host_ip: &host_ip,
             earlier: &self.earlier,
             probes: &self.probes,
+            health: first.and_then(|first| self.checking.as_ref()?.health_of(first)),
+            is_paused: first.is_some_and(|first| self.is_paused(first)),
             now: clock::wall(),
         };
-        status::of(pod, &seen)
+        self.with_networks(pod, status::of(pod, &seen))
     }
 
     /// Marks the pod as failed. Its containers are stopped next.

@@ -1,0 +1,236 @@
+//! Tests of the pod planner.
+
+use super::*;
+use serde_json::{Value, json};
+
+fn pod(policy: &str, extra: Value) -> Object {
+    let mut pod =
+        Object(json!({"spec": {"restartPolicy": policy, "containers": [{"name": "a"}, {"name": "b"}]}}));
+    if let Some(map) = extra.as_object() {
+        for (key, value) in map {
+            pod.0[key] = value.clone();
+        }
+    }
+    pod
+}
+
+fn fact(name: &str, attempt: u32, state: ContainerState) -> ContainerFact {
+    let started = matches!(state, ContainerState::Running { .. });
+    ContainerFact { name: name.into(), attempt, streak: attempt, state, started, replaced: false }
+}
+
+fn facts(containers: Vec<ContainerFact>, now: i64) -> Facts {
+    Facts { sandboxed: true, known: true, containers, now, ..Facts::default() }
+}
+
+const UP: ContainerState = ContainerState::Running { since: 0 };
+
+fn start(container: &str, attempt: u32) -> Step {
+    Step::Start { container: container.into(), attempt }
+}
+
+#[test]
+fn sandbox_first_then_containers_in_order() {
+    let pod = pod("Always", json!({}));
+    assert_eq!(next(Some(&pod), &Facts::default()), Step::Sandbox);
+    assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 0));
+    assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), start("b", 0));
+    let both = vec![fact("a", 0, UP), fact("b", 0, UP)];
+    assert_eq!(next(Some(&pod), &facts(both, 0)), Step::Wait { until: None });
+}
+
+#[test]
+fn the_first_restart_is_immediate_and_later_ones_back_off() {
+    let pod = pod("Always", json!({}));
+    let exited = |attempt| {
+        vec![
+            fact("a", attempt, ContainerState::Exited { code: 1, started: 900, finished: 1_000 }),
+            fact("b", 0, UP),
+        ]
+    };
+    assert_eq!(next(Some(&pod), &facts(exited(0), 1_000)), start("a", 1));
+    assert_eq!(next(Some(&pod), &facts(exited(1), 1_000)), Step::Wait { until: Some(11_000) });
+    assert_eq!(next(Some(&pod), &facts(exited(1), 11_000)), start("a", 2));
+    let reported = |attempt| backing_off(&pod, &facts(exited(attempt), 1_000)).count();
+    assert_eq!((reported(0), reported(1)), (0, 1));
+    assert_eq!(next(Some(&pod), &facts(exited(3), 1_000)), Step::Wait { until: Some(41_000) });
+    assert_eq!(next(Some(&pod), &facts(exited(40), 1_000)), Step::Wait { until: Some(301_000) });
+}
+
+#[test]
+fn the_back_off_resets_after_a_long_run() {
+    assert_eq!(back_off(5, BACK_OFF_RESET_MS), 0);
+    assert_eq!(back_off(streak(5, BACK_OFF_RESET_MS), 0), BACK_OFF_FIRST_MS);
+    assert_eq!(back_off(streak(1, 0), 0), 2 * BACK_OFF_FIRST_MS);
+}
+
+#[test]
+fn attempts_continue_from_the_status_if_the_runtime_has_no_record() {
+    let status = json!([{"name": "a", "restartCount": 3, "containerID": "skein://u/a/3"}, {"name": "b", "restartCount": 0}]);
+    let pod = pod("Always", json!({"status": {"containerStatuses": status}}));
+    assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 4));
+    assert_eq!(next(Some(&pod), &facts(vec![fact("a", 4, UP)], 0)), start("b", 0));
+}
+
+#[test]
+fn a_rescheduled_container_starts_with_the_current_run() {
+    let pod = pod("Always", json!({"metadata": {"annotations": {containers::RUN: "3"}}}));
+    assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 3));
+}
+
+fn container() -> Object {
+    let metadata = json!({"uid": "u", "annotations": {containers::CONTAINER: "true"}});
+    pod("Always", json!({"metadata": metadata, "spec": {"containers": [{"name": "a"}]}}))
+}
+
+#[test]
+fn a_created_container_is_prepared_once_and_gets_no_sandbox() {
+    let mut pod = container();
+    lifecycle::leave_unstarted(&mut pod);
+    assert_eq!(next(Some(&pod), &Facts::default()), Step::Create);
+    let prepared = Facts { known: true, prepared: true, ..Facts::default() };
+    assert_eq!(next(Some(&pod), &prepared), Step::Wait { until: None });
+    assert_eq!(next(Some(&container()), &prepared), Step::Sandbox);
+    let interrupted = facts(vec![fact("a", 0, ContainerState::Stale)], 0);
+    assert_eq!(next(Some(&container()), &interrupted), start("a", 0), "its files are not discarded");
+}
+
+#[test]
+fn a_pause_applies_to_one_attempt_and_does_not_delay_a_stop() {
+    let mut pod = container();
+    pod.set_annotation(lifecycle::PAUSE, "skein://u/a/1");
+    let up = |attempt, paused| Facts { paused, ..facts(vec![fact("a", attempt, UP)], 0) };
+    assert_eq!(next(Some(&pod), &up(1, false)), Step::Pause(true));
+    assert_eq!(next(Some(&pod), &up(1, true)), Step::Wait { until: None });
+    assert_eq!(next(Some(&pod), &up(2, false)), Step::Wait { until: None });
+    assert_eq!(next(Some(&container()), &up(1, true)), Step::Pause(false));
+    pod.set_annotation(containers::STOPPED, "3");
+    assert!(matches!(next(Some(&pod), &up(1, true)), Step::Stop { .. }));
+}
+
+#[test]
+fn the_restart_policy_decides_which_containers_restart() {
+    let done =
+        |code| vec![fact("a", 0, ContainerState::Exited { code, started: 0, finished: 0 }), fact("b", 0, UP)];
+    assert_eq!(next(Some(&pod("Never", json!({}))), &facts(done(1), 0)), Step::Wait { until: None });
+    assert_eq!(next(Some(&pod("OnFailure", json!({}))), &facts(done(0), 0)), Step::Wait { until: None });
+    assert_eq!(next(Some(&pod("OnFailure", json!({}))), &facts(done(2), 0)), start("a", 1));
+}
+
+#[test]
+fn a_changed_image_restarts_the_container_regardless_of_policy() {
+    let mut pod = pod("Never", json!({}));
+    pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
+    let after = |state| {
+        let replaced = ContainerFact { replaced: true, ..fact("a", 3, state) };
+        next(Some(&pod), &facts(vec![replaced, fact("b", 0, UP)], 0))
+    };
+    assert_eq!(after(UP), Step::Stop { containers: vec!["a".into()], grace_seconds: 7 });
+    assert_eq!(after(ContainerState::Exited { code: 143, started: 0, finished: 0 }), start("a", 4));
+}
+
+#[test]
+fn init_containers_run_one_by_one_before_the_others() {
+    let mut pod = pod("Always", json!({}));
+    pod.set(&["spec", "initContainers"], json!([{"name": "i"}, {"name": "j"}]));
+    let init = |name: &str| Step::Start { container: name.into(), attempt: 0 };
+    let ok = ContainerState::Exited { code: 0, started: 0, finished: 0 };
+    assert_eq!(next(Some(&pod), &facts(vec![], 0)), init("i"));
+    assert_eq!(next(Some(&pod), &facts(vec![fact("i", 0, UP)], 0)), Step::Wait { until: None });
+    assert_eq!(next(Some(&pod), &facts(vec![fact("i", 0, ok.clone())], 0)), init("j"));
+    assert_eq!(next(Some(&pod), &facts(vec![fact("i", 0, ok.clone()), fact("j", 0, ok)], 0)), start("a", 0));
+}
+
+#[test]
+fn a_sidecar_starts_before_and_stops_after_the_main_containers() {
+    let mut pod = pod("Never", json!({}));
+    pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}, {"name": "t", "restartPolicy": "Always"}]));
+    pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
+    let init = |name: &str, attempt| Step::Start { container: name.into(), attempt };
+    let stop = |name: &str| Step::Stop { containers: vec![name.into()], grace_seconds: 7 };
+    let exited = |code| ContainerState::Exited { code, started: 0, finished: 0 };
+    let after = |containers: &[ContainerFact]| next(Some(&pod), &facts(containers.to_vec(), 0));
+    let probed = ContainerFact { started: false, ..fact("s", 0, UP) };
+    assert_eq!(after(&[]), init("s", 0));
+    assert_eq!(after(&[probed]), Step::Wait { until: None }, "its startup probe has not succeeded");
+    let mut all = vec![fact("s", 0, UP)];
+    assert_eq!(after(&all), init("i", 0));
+    all.push(fact("i", 0, exited(0)));
+    assert_eq!(after(&all), init("t", 0));
+    all.push(fact("t", 0, UP));
+    assert_eq!(after(&all), start("a", 0));
+    all.extend([fact("a", 0, UP), fact("b", 0, UP)]);
+    all[0].state = exited(1);
+    assert_eq!(after(&all), init("s", 1), "whatever the pod's policy");
+    all[0] = fact("s", 1, UP);
+    all[3].state = exited(0);
+    assert_eq!(after(&all), Step::Wait { until: None });
+    all[4].state = exited(0);
+    assert_eq!(after(&all), stop("t"), "the last first");
+    all[2].state = exited(143);
+    assert_eq!(after(&all), stop("s"));
+    all[0].state = exited(143);
+    assert_eq!(after(&all), Step::Wait { until: None });
+}
+
+#[test]
+fn sidecars_of_a_deleted_pod_stop_last_within_the_remaining_grace_period() {
+    let mut pod = pod(
+        "Always",
+        json!({"metadata": {"deletionTimestamp": "1970-01-01T00:01:40Z", "deletionGracePeriodSeconds": 30}}),
+    );
+    pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}]));
+    let stop = |name: &str, grace_seconds| Step::Stop { containers: vec![name.into()], grace_seconds };
+    let (both, last) = (vec![fact("s", 0, UP), fact("a", 0, UP)], vec![fact("s", 0, UP)]);
+    assert_eq!(next(Some(&pod), &facts(both, 70_000)), stop("a", 30));
+    assert_eq!(next(Some(&pod), &facts(last.clone(), 90_000)), stop("s", 10));
+    assert_eq!(next(Some(&pod), &facts(last, 100_000)), stop("s", 2));
+}
+
+#[test]
+fn a_terminated_pod_is_released_once_and_not_restarted() {
+    let done = ContainerState::Exited { code: 0, started: 0, finished: 0 };
+    let ended = facts(vec![fact("a", 0, done.clone()), fact("b", 0, done)], 0);
+    let wait = Step::Wait { until: None };
+    let running = pod("Never", json!({"status": {"phase": "Running"}}));
+    assert_eq!(next(Some(&running), &ended), wait, "the status is written first");
+    let lost = Facts { sandboxed: false, ..ended.clone() };
+    assert_eq!(next(Some(&running), &lost), wait, "no new sandbox for what will not run");
+    let mut succeeded = pod("Never", json!({"status": {"phase": "Succeeded"}}));
+    succeeded.set(&["spec", "terminationGracePeriodSeconds"], json!(30));
+    assert_eq!(next(Some(&succeeded), &ended), Step::Release);
+    let released = Facts { sandboxed: false, released: true, ..ended };
+    assert_eq!(next(Some(&succeeded), &released), wait);
+    assert_eq!(next(None, &released), Step::Remove);
+    let evicted = facts(vec![fact("a", 0, UP)], 0);
+    let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 30 };
+    assert_eq!(next(Some(&succeeded), &evicted), stop);
+    assert_eq!(next(Some(&succeeded), &Facts::default()), wait, "a pod that never was here");
+}
+
+#[test]
+fn a_node_that_shuts_down_stops_its_pods_and_starts_none() {
+    let mut pod = pod("Always", json!({}));
+    pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
+    let down = |containers| Facts { shutdown: true, ..facts(containers, 0) };
+    let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 7 };
+    assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, UP)])), stop);
+    let ended = ContainerState::Exited { code: 143, started: 0, finished: 0 };
+    assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, ended)])), Step::Wait { until: None });
+    let fresh = Facts { shutdown: true, ..Facts::default() };
+    assert_eq!(next(Some(&pod), &fresh), Step::Wait { until: None });
+}
+
+#[test]
+fn a_deleted_pod_stops_then_is_removed_then_forgotten() {
+    let pod = pod(
+        "Always",
+        json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 5}}),
+    );
+    let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 5 };
+    assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), stop);
+    let ended = ContainerState::Exited { code: 0, started: 0, finished: 0 };
+    assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, ended)], 0)), Step::Remove);
+    assert_eq!(next(Some(&pod), &Facts::default()), Step::Forget);
+    assert_eq!(next(None, &Facts::default()), Step::Wait { until: None });
+}

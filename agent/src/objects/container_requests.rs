@@ -1,0 +1,214 @@
+//! Records a user's request to start, stop or pause a Docker-style container in its pod.
+//!
+//! The container's node acts on the stored request, even after a restart. Must not wait for the node.
+
+use api::Object;
+use api::containers::lifecycle::{self, PAUSE, Request, UNSTARTED};
+use api::containers::process::Process;
+use api::containers::{self, ATTACHED, GRACE, RUN, STOPPED, names};
+use api::errors::ApiError;
+use api::typed::{Pod, PodPhase};
+use nix::sys::signal::Signal;
+use raft_store::version;
+use serde_json::json;
+
+use super::guards::pod_security;
+use super::{Freshness, Objects, Target, write_error};
+use crate::store::{TransactError, TransactionBuilder, decode_object};
+
+/// Attempts to write while the container's node updates its status.
+const TRIES: usize = 10;
+
+/// `seconds` overrides the container's stop timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// The output is held for a client that is about to attach if `attached` is set.
+    Start {
+        attached: bool,
+    },
+    Stop {
+        seconds: Option<u64>,
+    },
+    Restart {
+        seconds: Option<u64>,
+    },
+    /// A stop with SIGKILL.
+    Kill,
+    /// Announces another signal, which the caller sends. As in Docker, it resumes a paused container.
+    Signal(i32),
+    Pause,
+    Unpause,
+}
+
+/// Returns the pod as stored, so a watch from its version misses no change. `uid` guards against another container
+/// of the same name.
+pub async fn submit(
+    objects: &Objects,
+    target: Target<'_>,
+    uid: Option<&str>,
+    action: Action,
+) -> Result<Object, ApiError> {
+    let name = target.name;
+    for _ in 0..TRIES {
+        let view = objects.view(Freshness::Linearizable).await?;
+        let entry = view.get(target.key().as_bytes()).ok_or_else(|| target.not_found())?;
+        let pod = decode_object(entry)?;
+        match action {
+            _ if uid.is_some_and(|uid| uid != pod.uid()) => return Err(target.not_found()),
+            _ if !containers::is(&pod, containers::CONTAINER) => {
+                return Err(ApiError::BadRequest(format!(
+                    "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"
+                )));
+            }
+            Action::Start { .. } | Action::Restart { .. } => pod_security::check_start(&view, &pod)?,
+            Action::Pause if view.version() < version::CONTAINERS => {
+                return Err(ApiError::BadRequest(
+                    "pausing needs skein 0.2.0 or later on every node: run 'skein upgrade'".into(),
+                ));
+            }
+            _ => {}
+        }
+        let mut new = pod.clone().without_resource_version();
+        apply(&mut new, action).map_err(|state| ApiError::Conflict {
+            resource: Pod::KIND.resource(),
+            name: name.into(),
+            why: format!("container {} {state}", names::shown(&pod.0)),
+        })?;
+        api::managed::system::record(Pod::KIND, &pod, &mut new, crate::clock::wall());
+        let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
+        let plan = plan.put(&target.key(), new.to_vec());
+        // A container that has ended is charged again when it starts.
+        let write = control::quota::Transition { kind: target.kind, old: Some(&pod), new: Some(&new) };
+        match objects.transact_charged(plan, write).await? {
+            Err(TransactError::CompareFailed { .. }) => {}
+            Err(error) => return Err(write_error(error)),
+            Ok(revision) => {
+                new.set(&["metadata", "resourceVersion"], json!(revision.0.to_string()));
+                return Ok(new);
+            }
+        }
+    }
+    Err(ApiError::Unavailable(format!("{name} keeps being modified concurrently: try again")))
+}
+
+/// The error describes the state that rules the action out.
+fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
+    let is_running = lifecycle::status(pod).state().running().exists();
+    let is_wanted = is_running && containers::stopped(pod).is_none();
+    let id = lifecycle::status(pod).container_id().to_string();
+    let is_paused = is_wanted && containers::said(pod, PAUSE) == Some(&id);
+    match action {
+        Action::Start { .. } if is_paused => return Err("is paused: resume it with 'skein unpause'"),
+        Action::Start { .. } if is_wanted => {}
+        Action::Start { attached } => {
+            begin_run(pod, None);
+            note(pod, ATTACHED, attached.then_some(true));
+            Request::record(pod, "start", 0);
+        }
+        Action::Restart { seconds } => {
+            Request::record(pod, "restart", stop_signal(pod));
+            begin_run(pod, seconds);
+        }
+        Action::Stop { seconds } => stop(pod, seconds, "stop", stop_signal(pod)),
+        Action::Kill => stop(pod, Some(0), "kill", Signal::SIGKILL as i32),
+        Action::Signal(_) | Action::Pause if !is_running => return Err("is not running"),
+        Action::Signal(signal) => Request::record(pod, "kill", signal),
+        Action::Pause if !is_wanted => return Err("is stopping"),
+        Action::Pause if is_paused => return Err("is already paused"),
+        Action::Unpause if !is_paused => return Err("is not paused"),
+        Action::Pause | Action::Unpause => {}
+    }
+    note(pod, PAUSE, (action == Action::Pause).then_some(id));
+    Ok(())
+}
+
+fn note(pod: &mut Object, name: &str, value: Option<impl ToString>) {
+    match value {
+        Some(value) => pod.set_annotation(name, &value.to_string()),
+        None => drop(pod.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(name))),
+    }
+}
+
+fn stop(pod: &mut Object, seconds: Option<u64>, verb: &str, signal: i32) {
+    let own = pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs();
+    note(pod, STOPPED, Some(seconds.unwrap_or(own)));
+    Request::record(pod, verb, signal);
+}
+
+fn begin_run(pod: &mut Object, seconds: Option<u64>) {
+    let status = lifecycle::status(pod);
+    let next = if status.container_id().is_empty() { 0 } else { status.restart_count() + 1 };
+    for name in [STOPPED, ATTACHED, UNSTARTED] {
+        note(pod, name, None::<bool>);
+    }
+    note(pod, GRACE, seconds);
+    note(pod, RUN, Some(next));
+    if matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed) {
+        Pod::edit(pod).status().phase().set(PodPhase::Pending);
+    }
+}
+
+/// The signal that an event names for a stop. Only the node knows that of the image.
+fn stop_signal(pod: &Object) -> i32 {
+    let own = Process::of(pod).ok().and_then(|process| signal(&process.stop_signal?).ok());
+    own.unwrap_or(Signal::SIGTERM as i32)
+}
+
+/// `HUP`, `SIGHUP` or `1`.
+pub fn signal(text: &str) -> Result<i32, ApiError> {
+    let name = text.to_uppercase();
+    let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
+    let known = text.parse().ok().filter(|number| (1..=64).contains(number));
+    known.or_else(|| name.parse::<Signal>().ok().map(|signal| signal as i32)).ok_or_else(|| {
+        ApiError::BadRequest(format!("invalid signal {text:?}: use a name such as HUP, TERM or KILL"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Action = Action::Start { attached: false };
+
+    fn pod(phase: &str, state: &str) -> Object {
+        let status = json!({"containerID": "skein://u/a/2", "restartCount": 2, "state": {state: {}}});
+        Object(json!({
+            "metadata": {}, "spec": {"terminationGracePeriodSeconds": 7},
+            "status": {"phase": phase, "containerStatuses": [status]},
+        }))
+    }
+
+    #[test]
+    fn a_container_is_stopped_and_started_through_its_pod() {
+        let mut ended = pod("Failed", "terminated");
+        apply(&mut ended, Action::Stop { seconds: None }).unwrap();
+        assert_eq!(containers::stopped(&ended), Some(7));
+        apply(&mut ended, Action::Kill).unwrap();
+        assert_eq!(containers::stopped(&ended), Some(0));
+        apply(&mut ended, START).unwrap();
+        let state = (containers::stopped(&ended), containers::run(&ended), ended.text("/status/phase"));
+        assert_eq!(state, (None, 3, "Pending"));
+        let mut running = pod("Running", "running");
+        apply(&mut running, START).unwrap();
+        assert_eq!(containers::run(&running), 0, "it runs already");
+    }
+
+    #[test]
+    fn only_a_running_container_is_paused_and_a_stop_or_signal_resumes_it() {
+        assert_eq!(apply(&mut pod("Failed", "terminated"), Action::Pause), Err("is not running"));
+        for ending in [Action::Unpause, Action::Kill, Action::Signal(1), Action::Restart { seconds: None }] {
+            let mut pod = pod("Running", "running");
+            assert_eq!(apply(&mut pod, Action::Unpause), Err("is not paused"));
+            apply(&mut pod, Action::Pause).unwrap();
+            assert!([Action::Pause, START].iter().all(|action| apply(&mut pod, *action).is_err()));
+            apply(&mut pod, ending).unwrap();
+            assert_eq!(containers::said(&pod, PAUSE), None);
+        }
+    }
+
+    #[test]
+    fn signals_have_names_and_numbers() {
+        assert_eq!(["hup", "SIGTERM", "9"].map(|text| signal(text).ok()), [Some(1), Some(15), Some(9)]);
+        assert!(["", "SIG", "0", "65", "x"].iter().all(|bad| signal(bad).is_err()));
+    }
+}

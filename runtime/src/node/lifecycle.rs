@@ -1,0 +1,148 @@
+//! The parts of Docker's life cycle that pods lack: a container that is created but not started, pausing, and
+//! detached commands.
+//!
+//! A pause freezes the container's cgroup, and fencing freezes the pod's, so neither thaws the other.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use images::files;
+
+use super::client::ShimError;
+use super::container::run_code;
+use super::exec::write_process;
+use super::pod::Pod;
+use super::prepare::{self, PrepareError};
+use super::{ExecError, Inner, Runtime, blocking};
+use crate::clock;
+use crate::ids::{ContainerName, PodUid};
+use crate::shim::protocol::{Call, DETACHED_SESSION, Refusal};
+use crate::spec::{ContainerSpec, ExecSpec, PodSpec};
+use crate::state::{ContainerState, ContainerStatus, Exit, ExitReason};
+
+impl ContainerState {
+    /// Whether [`Runtime::create_container`] has prepared it, and it has not been started since.
+    pub fn is_unstarted(&self) -> bool {
+        matches!(&self.status, ContainerStatus::Exited(exit) if exit.reason == ExitReason::NotStarted)
+    }
+}
+
+impl Pod {
+    /// Exists while a user has paused the container. It is removed with the attempt.
+    fn pause_marker(&self, name: &ContainerName) -> PathBuf {
+        self.paths.container(name, 0).bundle.join("paused")
+    }
+
+    pub(super) fn is_paused(&self, name: &ContainerName) -> bool {
+        self.pause_marker(name).exists()
+    }
+}
+
+impl Runtime {
+    /// Prepares a container's root file system and volumes without a sandbox or a process. It is recorded like one
+    /// that has exited, so its files can be read and written, and its first start keeps them.
+    pub async fn create_container(&self, pod_spec: PodSpec, spec: ContainerSpec) -> Result<(), PrepareError> {
+        let (inner, uid) = (Arc::clone(&self.inner), pod_spec.uid.clone());
+        let pod = inner.find_or_insert(&uid, || Pod::new(pod_spec, inner.paths.pod(&uid)));
+        blocking(move || {
+            let _changing = pod.changing.blocking_lock();
+            let created = create(&inner, &pod, &spec);
+            if created.is_err() {
+                pod.remove(&spec.name);
+                prepare::discard(&inner, &pod.spec(), &spec.name, true)?;
+            }
+            created
+        })
+        .await
+    }
+
+    pub fn is_paused(&self, uid: &PodUid, name: &ContainerName) -> bool {
+        self.inner.find(uid).is_some_and(|pod| pod.is_paused(name))
+    }
+
+    /// Freezes or thaws a container's processes. The next agent leaves a paused container frozen.
+    pub async fn set_paused(&self, uid: &PodUid, name: &ContainerName, paused: bool) -> io::Result<()> {
+        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
+        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        blocking(move || {
+            let _changing = pod.changing.blocking_lock();
+            let freeze = |frozen| inner.cgroups.freeze(&uid, &name, frozen).map_err(io::Error::other);
+            let resume = || freeze(false).and_then(|()| files::remove_file(&pod.pause_marker(&name)));
+            if !paused {
+                return resume();
+            }
+            files::replace(&pod.pause_marker(&name), b"", 0o600)?;
+            freeze(true).or_else(|error| resume().and(Err(error)))
+        })
+        .await
+    }
+
+    /// Whether [`Runtime::mark_boot`] was called for this pod since the node booted.
+    pub fn is_boot_marked(&self, uid: &PodUid) -> bool {
+        self.inner.paths.pod(uid).run.join("booted").exists()
+    }
+
+    pub fn mark_boot(&self, uid: &PodUid) -> io::Result<()> {
+        let directory = self.inner.paths.pod(uid).run;
+        files::private_dir(&directory)?;
+        files::replace(&directory.join("booted"), b"", 0o600)
+    }
+
+    /// Starts a process whose input is empty and whose output is discarded. It outlives the agent.
+    pub async fn exec_detached(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+        exec: ExecSpec,
+    ) -> Result<(), ExecError> {
+        let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
+        let state = pod.container(name).ok_or(ExecError::Unknown)?;
+        let shim = pod.shim().filter(|_| matches!(state.status, ContainerStatus::Running(_)));
+        let shim = shim.ok_or(ExecError::NotRunning)?;
+        if pod.is_paused(name) {
+            return Err(ExecError::Paused);
+        }
+        let (number, _) = shim.session();
+        shim.forget_session(number);
+        let paths = pod.paths.container(name, state.attempt);
+        let process = paths.bundle.join(format!("exec-{number}.json"));
+        let destination = process.clone();
+        blocking(move || write_process(&paths, &destination, &exec)).await?;
+        let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
+        let (session, limit_ms) = (DETACHED_SESSION, self.inner.limit_ms());
+        let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty: false };
+        let started = shim.call_with(call, &[null()?, null()?, null()?]).await;
+        files::remove_file(&process)?;
+        started.map(drop).map_err(|error| match error {
+            ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => ExecError::NotRunning,
+            ShimError::Refused(Refusal::Runtime { code, message }) => {
+                ExecError::CannotRun { code: run_code(code, &message), message }
+            }
+            error => error.into(),
+        })
+    }
+}
+
+fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareError> {
+    let failed = |source| PrepareError::Io { action: "record the container", source };
+    let pod_spec = pod.spec();
+    files::private_dir(&pod.paths.data).map_err(failed)?;
+    files::write_json(&pod.paths.spec(), &pod_spec).map_err(failed)?;
+    // An earlier agent may have been interrupted here.
+    prepare::discard(inner, &pod_spec, &spec.name, true)?;
+    prepare::prepare(inner, &pod_spec, spec, None)?;
+    let exit =
+        Exit { reason: ExitReason::NotStarted, ..Exit::of_process(0, None, false, None, clock::wall()) };
+    files::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit).map_err(failed)?;
+    pod.put(ContainerState {
+        name: spec.name.clone(),
+        attempt: spec.attempt,
+        image: spec.image,
+        image_name: spec.image_name.clone(),
+        status: ContainerStatus::Exited(exit),
+    });
+    Ok(())
+}

@@ -12,8 +12,8 @@ use crate::access::tokens::claims::Claims;
 use crate::identity::pki::Token;
 use crate::members::membership::{Effect, Input, Membership};
 use crate::mesh::wire::{
-    self, Datagram, ExecFrame, Forwarded, JoinAnswer, JoinRequest, LogSelection, Request, Response,
-    SessionMode, Settled, Supports,
+    self, Datagram, ExecFrame, FileAction, FileStat, Forwarded, JoinAnswer, JoinRequest, LogSelection,
+    Request, Response, SessionMode, Settled, Supports,
 };
 use crate::server::pod_streams::multiplex::Event;
 use crate::server::pod_streams::spdy;
@@ -101,6 +101,11 @@ fn requests() -> Vec<Vec<u8>> {
             container: "c".into(),
             mode: SessionMode::Exec { args: vec!["sh".into()], stdin: true, tty: true },
         },
+        Request::Session {
+            uid: "u".into(),
+            container: "c".into(),
+            mode: SessionMode::Files { path: "/a".into(), action: FileAction::Read { name: "a".into() } },
+        },
         Request::Dial { uid: "u".into(), port: 80 },
         Request::Survey,
         Request::Recover { lost: vec!["host2".into()] },
@@ -140,6 +145,12 @@ fn exec_frames() -> Vec<Vec<u8>> {
     let all = [
         ExecFrame::Stdin(vec![1; 20]),
         ExecFrame::StdinEnd,
+        ExecFrame::Stat(Some(FileStat {
+            mode: 0o120_777,
+            size: 1,
+            modified: (1, 2),
+            link_target: Some("/a".into()),
+        })),
         ExecFrame::Exit(-1),
         ExecFrame::Failed("f".into()),
         ExecFrame::Resize { width: 80, height: 24 },

@@ -7,6 +7,8 @@
 
 mod below;
 pub(crate) mod changes;
+pub(crate) mod export;
+pub(crate) mod extract;
 pub(crate) mod fill;
 mod make;
 mod meta;
@@ -100,6 +102,23 @@ pub(crate) fn unpack_at_most(
     let tree = Tree::new(root, below);
     let tree = tree.map_err(|source| LayerError::Write { path: PathBuf::from("/"), source })?;
     let mut unpack = Unpack { tree, left: bytes_max, devices: Default::default() };
+    let mut count = 0;
+    each_entry(tar, &mut |path, records, header, target, mut data| {
+        count += 1;
+        if count > ENTRIES_MAX {
+            return Err(LayerError::TooLarge);
+        }
+        unpack.entry(path, records, header, target, &mut data)
+    })?;
+    unpack.tree.finish().map_err(|(path, source)| LayerError::Write { path, source })
+}
+
+/// Receives an entry's path, extended header, plain header, link target and data.
+type Visit<'a> =
+    dyn FnMut(&Path, &Records<'_>, &tar::Header, Option<&[u8]>, &mut dyn Read) -> Result<(), LayerError> + 'a;
+
+/// Reads an archive, with a limit on the size of each entry's names and attributes.
+fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
     let (left, heads) = (Cell::new(None), RefCell::new(Vec::new()));
     let tar = Bounded { inner: padding::Padded::new(tar, &left), left: &left };
     let mut archive = tar::Archive::new(Heads { inner: tar, wanted: &left, heads: &heads });
@@ -116,18 +135,23 @@ pub(crate) fn unpack_at_most(
             false => LayerError::Damaged(error),
         })?;
         left.set(None);
-        if count > ENTRIES_MAX {
-            return Err(LayerError::TooLarge);
-        }
         let heads = heads.borrow();
         let records = Records::of_heads(&heads).map_err(LayerError::Damaged)?;
         let path = records.get("GNU.sparse.name").or(records.get("path"));
         let path = path.map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         after = PathBuf::from(OsString::from_vec(path));
-        unpack.entry(&after, &records, &mut entry)?;
-        io::copy(&mut entry.take(unpack.left), &mut io::sink()).map_err(LayerError::Damaged)?;
+        let (header, target) =
+            (entry.header().clone(), entry.link_name_bytes().map(|name| name.into_owned()));
+        visit(&after, &records, &header, target.as_deref(), &mut entry)?;
+        io::copy(&mut entry.take(BYTES_MAX), &mut io::sink()).map_err(LayerError::Damaged)?;
     }
-    unpack.tree.finish().map_err(|(path, source)| LayerError::Write { path, source })
+    Ok(())
+}
+
+/// The oldest form of tar marks directories only by a trailing slash.
+fn kind(header: &tar::Header, path: &Path) -> EntryType {
+    let is_old = header.as_old().linkflag == [0] && path.as_os_str().as_bytes().ends_with(b"/");
+    if is_old { EntryType::Directory } else { header.entry_type() }
 }
 
 struct Unpack<'a> {
@@ -143,11 +167,11 @@ impl Unpack<'_> {
         &mut self,
         path: &Path,
         records: &Records<'_>,
-        entry: &mut tar::Entry<impl Read>,
+        header: &tar::Header,
+        target: Option<&[u8]>,
+        entry: &mut impl Read,
     ) -> Result<(), LayerError> {
-        // The oldest form of tar knows directories by their names alone.
-        let is_old = entry.header().as_old().linkflag == [0] && path.as_os_str().as_bytes().ends_with(b"/");
-        let kind = if is_old { EntryType::Directory } else { entry.header().entry_type() };
+        let kind = kind(header, path);
         if matches!(kind, EntryType::XGlobalHeader) {
             return Ok(());
         }
@@ -155,7 +179,7 @@ impl Unpack<'_> {
         if inside.iter().next().is_some_and(is_of_aufs) {
             return Ok(());
         }
-        let meta = Meta::of_entry(entry.header(), records).map_err(LayerError::Damaged)?;
+        let meta = Meta::of_entry(header, records).map_err(LayerError::Damaged)?;
         let Some(name) = inside.file_name() else { return self.root_entry(kind, meta) };
         let at = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
         let refused = |what| LayerError::Refused { path: path.to_owned(), what };
@@ -186,12 +210,12 @@ impl Unpack<'_> {
             }
             EntryType::Symlink => {
                 let target =
-                    link_target(entry, records).ok_or_else(|| refused("is a link without a target"))?;
+                    link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
                 make::symlink(parent, name, &target, &meta).map_err(at)?;
             }
             EntryType::Link => {
                 let target =
-                    link_target(entry, records).ok_or_else(|| refused("is a link without a target"))?;
+                    link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
                 let target = normalise(Path::new(&target))?;
                 if self.devices.contains(&target) {
                     self.devices.insert(inside);
@@ -266,9 +290,8 @@ fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
     Ok(inside)
 }
 
-fn link_target(entry: &tar::Entry<impl Read>, records: &Records<'_>) -> Option<OsString> {
-    let target = records.get("linkpath").map(<[u8]>::to_vec);
-    let target = target.or_else(|| Some(entry.link_name_bytes()?.into_owned()));
+fn link_target(in_header: Option<&[u8]>, records: &Records<'_>) -> Option<OsString> {
+    let target = records.get("linkpath").or(in_header).map(<[u8]>::to_vec);
     target.filter(|target| !target.is_empty()).map(OsString::from_vec)
 }
 

@@ -22,6 +22,8 @@ pub use config::ImageConfig;
 pub use digest::{Digest, InvalidDigest};
 pub use inroot::{make_dirs_in_root, open_in_root, read_in_root, real_directory};
 pub use layer::changes::Changes;
+pub use layer::export::export;
+pub use layer::extract::{Confinement, extract};
 pub use layer::fill::fill_volume;
 pub use manifest::{Manifest, ManifestError};
 pub use store::{

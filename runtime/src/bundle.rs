@@ -8,26 +8,30 @@
 //! Every field that the example fills must be set or cleared here.
 
 mod capabilities;
+mod limits;
 mod mounts;
 mod process;
 mod seccomp;
 mod user;
 
+use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime::{
-    Capability, Linux, LinuxBuilder, LinuxCpu, LinuxDevice, LinuxDeviceCgroupBuilder, LinuxMemoryBuilder,
-    LinuxNamespace, LinuxNamespaceType, LinuxPidsBuilder, LinuxResources, RootBuilder, Spec, SpecBuilder,
+    Capability, Linux, LinuxBuilder, LinuxDevice, LinuxNamespace, LinuxNamespaceType, RootBuilder, Spec,
+    SpecBuilder,
 };
 
 pub use user::UserError;
 
+pub(crate) use limits::highest_rlimits;
 pub(crate) use mounts::{BindMount, LateBind, LateMounts, Origin, late_mounts};
 pub(crate) use process::{exec_as, exec_process, working_dir};
+pub(crate) use user::resolve as resolve_user;
 
-use crate::spec::{ContainerSpec, Resources};
+use crate::spec::ContainerSpec;
 use images::ImageConfig;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +46,10 @@ pub enum BundleError {
     UnknownCapability(String),
     #[error("cannot grant capability {0}: the agent does not have it on this node")]
     CapabilityNotHeld(Capability),
+    #[error("unknown ulimit {0:?}; use a name such as nofile")]
+    UnknownRlimit(String),
+    #[error("the CPUs {wanted:?} are not available: this node has {online}")]
+    NoSuchCpus { wanted: String, online: String },
     #[error("{what} contains a zero byte")]
     ZeroByte { what: &'static str },
     #[error("the mount target {0:?} is not an absolute path below /")]
@@ -63,11 +71,24 @@ pub(crate) struct HostFacts {
     /// Whether cgroups keep an unprivileged container from opening the host's devices.
     pub filters_devices: bool,
     pub swap_accounting: bool,
-    pub nofile_hard: u64,
+    /// The highest resource limits that the agent can give, by name.
+    pub highest_rlimits: BTreeMap<&'static str, u64>,
+    /// A list such as `0-3`; empty if it is unknown.
+    pub online_cpus: String,
     /// The bit set of the agent's own capabilities.
     pub capabilities: u64,
     /// The lowest score that the agent can assign: its own, unless it has `CAP_SYS_RESOURCE`.
     pub oom_score_adj_min: i32,
+}
+
+/// A device that a container was given, at its path in the container.
+#[derive(Clone, Debug)]
+pub(crate) struct GrantedDevice {
+    pub device: LinuxDevice,
+    /// Its path on the host.
+    pub source: PathBuf,
+    /// A subset of `rwm`.
+    pub permissions: String,
 }
 
 pub(crate) struct BundleInput<'a> {
@@ -86,6 +107,7 @@ pub(crate) struct BundleInput<'a> {
     pub binds: &'a [BindMount],
     /// The host's devices, for a privileged container.
     pub devices: &'a [LinuxDevice],
+    pub granted: &'a [GrantedDevice],
     /// On cgroup v1, the directories that the container sees, by their names in /sys/fs/cgroup.
     pub v1_cgroups: &'a [(&'a str, PathBuf)],
 }
@@ -108,7 +130,7 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
     let security = &input.spec.security;
     let mut linux = LinuxBuilder::default()
         .cgroups_path(&input.cgroup)
-        .resources(resources(&input.spec.resources, input.host, security.privileged)?)
+        .resources(limits::resources(input)?)
         .namespaces(namespaces(input))
         .build()?;
     let confined = !security.privileged;
@@ -125,7 +147,9 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
 fn devices(input: &BundleInput) -> Vec<LinuxDevice> {
     let is_in_volume =
         |device: &LinuxDevice| input.binds.iter().any(|bind| device.path().starts_with(&bind.target));
-    input.devices.iter().filter(|device| !is_in_volume(device)).cloned().collect()
+    let all = input.devices.iter().chain(input.granted.iter().map(|granted| &granted.device));
+    let by_path: BTreeMap<_, _> = all.map(|device| (device.path(), device)).collect();
+    by_path.into_values().filter(|device| !is_in_volume(device)).cloned().collect()
 }
 
 fn strings(texts: &[&str]) -> Vec<String> {
@@ -157,32 +181,6 @@ fn namespaces(input: &BundleInput) -> Vec<LinuxNamespace> {
         [Pid, Mount, Cgroup].into_iter().filter(|kind| !(is_joined(*kind) || input.host_pid && *kind == Pid));
     let all = joined.chain(own.map(|kind| (kind, None)));
     all.map(|(kind, path)| LinuxNamespace::default().set_typ(kind).set_path(path).clone()).collect()
-}
-
-fn resources(wanted: &Resources, host: &HostFacts, privileged: bool) -> Result<LinuxResources, OciSpecError> {
-    const PERIOD_MICROS: u64 = 100_000;
-    let signed = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
-    let mut resources = LinuxResources::default();
-    resources.set_devices(Some(vec![
-        LinuxDeviceCgroupBuilder::default().allow(privileged).access("rwm").build()?,
-    ]));
-    if let Some(limit) = wanted.memory_limit_bytes.map(signed) {
-        let mut memory = LinuxMemoryBuilder::default().limit(limit).build()?;
-        memory.set_swap(host.swap_accounting.then_some(limit));
-        resources.set_memory(Some(memory));
-    }
-    if wanted.cpu_shares.is_some() || wanted.cpu_quota_millis.is_some() {
-        // The kernel rejects a quota below one millisecond.
-        let quota = wanted.cpu_quota_millis.map(|millis| signed((millis * PERIOD_MICROS / 1000).max(1000)));
-        let mut cpu = LinuxCpu::default();
-        cpu.set_shares(wanted.cpu_shares.map(|shares| shares.clamp(2, 262_144)));
-        cpu.set_quota(quota).set_period(quota.map(|_| PERIOD_MICROS));
-        resources.set_cpu(Some(cpu));
-    }
-    if let Some(limit) = wanted.pids_limit {
-        resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(limit)).build()?));
-    }
-    Ok(resources)
 }
 
 #[cfg(test)]

@@ -102,12 +102,13 @@ impl Cgroups {
         self.unified || memory.is_some_and(|h| h.mount.join("memory.memsw.limit_in_bytes").exists())
     }
 
-    /// Disables swap for a container with a memory limit. libcgroups does not write a zero on v2, and the
+    /// Limits the swap of a container with a memory limit on v2. libcgroups does not write a zero, and the
     /// file does not exist on a kernel without swap.
-    pub fn forbid_swap(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
+    pub fn limit_swap(&self, uid: &PodUid, name: &ContainerName, bytes: u64) -> Result<(), CgroupError> {
+        let limit = if bytes == u64::MAX { "max".into() } else { bytes.to_string() };
         let path = self.container(uid, name);
         let mut limited = self.directories(&path).filter(|_| self.unified);
-        limited.try_for_each(|directory| write(&directory.join("memory.swap.max"), "0"))
+        limited.try_for_each(|directory| write(&directory.join("memory.swap.max"), &limit))
     }
 
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been

@@ -22,10 +22,11 @@ mod sys;
 
 pub use bundle::BundleError;
 pub use cgroup::{CgroupError, Counters, Process, Usage};
+pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{
-    Attached, Config, DeletedPod, Events, ExecEnd, ExecError, ExecSession, Input, LogRetention, OciRuntime,
-    OpenError, PrepareError, Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal,
-    VolumeError, mount_points_below,
+    Attached, Config, DeletedPod, Events, ExecEnd, ExecError, ExecSession, FileSystem, FileSystemError,
+    Input, Interrupt, LogRetention, OciRuntime, OpenError, PrepareError, Runtime, Sandbox, SandboxError,
+    ShimError, StartError, StopError, Terminal, VolumeError, mount_points_below,
 };
 pub use sys::{terminal_size, use_builtin_name_services};

@@ -1,6 +1,7 @@
 //! Reads container logs across rotations, with tail, since and follow. It opens only files that the shim
 //! wrote in skein's own directory, and never follows a symlink (CVE-2026-53489).
 
+mod attempts;
 mod line;
 
 use std::collections::VecDeque;
@@ -15,6 +16,7 @@ use tokio::sync::mpsc;
 use crate::clock::Timestamp;
 use crate::shim::numbered;
 
+pub(crate) use attempts::{attempts, prune};
 pub use line::{LogLine, LogStream};
 
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
@@ -31,6 +33,10 @@ pub struct LogOptions {
     /// Only the last so many lines of what is there at the beginning.
     pub tail: Option<usize>,
     pub since: Option<Timestamp>,
+    /// Only lines up to this time. Following ends then.
+    pub until: Option<Timestamp>,
+    /// Begins with the earlier attempts whose logs are kept. A container that has never started has an empty log.
+    pub all_attempts: bool,
     /// The attempt before the latest.
     pub previous: bool,
     /// Lines as `TIME TEXT` where they are turned into bytes (`LogLine::render`).
@@ -55,15 +61,19 @@ pub enum LogError {
 
 pub type LogReceiver = mpsc::Receiver<LogLine>;
 
-/// Starts reading; `over` says when nothing more will be written.
+/// Starts reading the logs of these attempts, oldest first. `over` says when nothing more will be written.
 pub(crate) fn read(
-    path: PathBuf,
+    mut paths: Vec<PathBuf>,
     options: LogOptions,
     over: impl Fn() -> bool + Send + 'static,
 ) -> Result<LogReceiver, LogError> {
-    let chain = Chain::open(&path).map_err(|source| LogError::Io { path, source })?;
     let (sender, receiver) = mpsc::channel(CHANNEL);
-    start(Reading { chain, options, sender, sent_bytes: 0 }.run(over));
+    if let Some(path) = paths.pop() {
+        let chain = Chain::open(&path).map_err(|source| LogError::Io { path, source })?;
+        start(
+            Reading { chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 }.run(over),
+        );
+    }
     Ok(receiver)
 }
 
@@ -93,16 +103,35 @@ struct Chain {
 }
 
 struct Reading {
+    /// The latest attempt.
     chain: Chain,
+    /// The earlier attempts that are still to be read, and the one being read. They are opened one at a time.
+    earlier: VecDeque<PathBuf>,
+    current: Option<Chain>,
     options: LogOptions,
     sender: mpsc::Sender<LogLine>,
     sent_bytes: u64,
 }
 
 impl Reading {
+    fn next(&mut self) -> Option<Vec<LogLine>> {
+        loop {
+            if let Some(lines) = self.current.as_mut().and_then(Chain::next) {
+                return Some(lines);
+            }
+            let Some(path) = self.earlier.pop_front() else {
+                self.current = None;
+                return self.chain.next();
+            };
+            self.current = Chain::open(&path).ok();
+        }
+    }
+
     async fn run(mut self, over: impl Fn() -> bool) {
         let mut last = VecDeque::new();
-        while let Some(lines) = self.chain.next() {
+        while let Some(lines) = self.next() {
+            // A long log in which few lines are wanted must not occupy the thread.
+            tokio::task::yield_now().await;
             for line in lines {
                 if self.options.tail.is_none() {
                     if !self.send(line).await {
@@ -129,7 +158,8 @@ impl Reading {
     async fn follow(&mut self, over: impl Fn() -> bool) {
         loop {
             // Asked before reading: what was written before the end is read after it.
-            let last = over() || self.sender.is_closed();
+            let is_late = self.options.until.is_some_and(|until| crate::clock::wall() > until);
+            let last = over() || self.sender.is_closed() || is_late;
             self.chain.catch_up();
             while let Some(lines) = self.chain.next() {
                 for line in lines {
@@ -165,6 +195,7 @@ impl Reading {
 
     fn is_wanted(&self, line: &LogLine) -> bool {
         self.options.since.is_none_or(|since| line.time >= since)
+            && self.options.until.is_none_or(|until| line.time <= until)
     }
 }
 

@@ -14,8 +14,10 @@ mod devices;
 mod dial;
 mod exec;
 mod executable;
+mod file_system;
 mod late_mounts;
 mod leases;
+mod lifecycle;
 mod mounts;
 mod namespaces;
 mod pod;
@@ -35,7 +37,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
-use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::mpsc;
 
 pub use attach::{Attached, Input};
@@ -43,6 +44,7 @@ pub use client::ShimError;
 pub use container::{StartError, StopError};
 pub use deleted::{DeletedPod, LogRetention};
 pub use exec::{ExecEnd, ExecError, ExecSession};
+pub use file_system::{FileSystem, FileSystemError, Interrupt};
 pub use mounts::mount_points_below;
 pub use prepare::PrepareError;
 pub use sandbox::{Sandbox, SandboxError};
@@ -185,13 +187,24 @@ impl Runtime {
         container: &ContainerName,
         options: LogOptions,
     ) -> Result<LogReceiver, LogError> {
-        let pod = self.inner.find(uid).ok_or(LogError::UnknownPod)?;
-        let latest = pod.container(container).ok_or(LogError::UnknownContainer)?.attempt;
+        let (paths, pod) = (self.inner.paths.pod(uid), self.inner.find(uid));
+        let directory = paths.logs(container);
+        let kept = if options.all_attempts { crate::logs::attempts(&directory) } else { Ok(Vec::new()) };
+        let kept = kept.map_err(|source| LogError::Io { path: directory, source })?.into_iter();
+        let path = |attempt| paths.log(container, attempt);
+        let (latest, pod) = match (pod.as_ref().and_then(|pod| pod.container(container)), pod) {
+            (Some(state), Some(pod)) => (state.attempt, pod),
+            _ if options.all_attempts => {
+                return crate::logs::read(kept.map(path).collect(), options, || true);
+            }
+            (_, Some(_)) => return Err(LogError::UnknownContainer),
+            (_, None) => return Err(LogError::UnknownPod),
+        };
         let attempt = match options.previous {
             false => latest,
             true => latest.checked_sub(1).ok_or(LogError::NoPrevious)?,
         };
-        let path = pod.paths.log(container, attempt);
+        let all = kept.filter(|earlier| *earlier < attempt).chain([attempt]).map(path).collect();
         let name = container.clone();
         let pod = Arc::downgrade(&pod);
         // Following stops once this attempt has exited or been replaced, or the pod is removed.
@@ -201,7 +214,7 @@ impl Runtime {
                 state.attempt != attempt || matches!(state.status, ContainerStatus::Exited(_))
             })
         };
-        crate::logs::read(path, options, over)
+        crate::logs::read(all, options, over)
     }
 
     /// Collects the image store's garbage, keeping the images of local containers that may run again.
@@ -280,6 +293,14 @@ impl Inner {
         let _ = self.events.send(event);
     }
 
+    /// The size and number of a container's log files.
+    pub fn log_limits(&self, spec: &crate::spec::ContainerSpec) -> (u64, u32) {
+        (
+            spec.log_max_bytes.unwrap_or(self.config.log_max_bytes),
+            spec.log_max_files.unwrap_or(self.config.log_max_files),
+        )
+    }
+
     pub fn limit_ms(&self) -> u64 {
         u64::try_from(self.config.operation_limit.as_millis()).unwrap_or(u64::MAX)
     }
@@ -295,12 +316,13 @@ fn host_facts(cgroups: &Cgroups, device_filter: &DeviceFilter) -> HostFacts {
     let score = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap_or_default();
     let capabilities = held_capabilities();
     let may_protect = capabilities >> CAP_SYS_RESOURCE & 1 == 1;
-    let nofile_hard = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(_, hard)| hard);
+    let online_cpus = std::fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
     HostFacts {
         unified_cgroups: cgroups.unified,
         filters_devices: !matches!(device_filter, DeviceFilter::Unavailable),
         swap_accounting: cgroups.swap_accounting(),
-        nofile_hard,
+        highest_rlimits: crate::bundle::highest_rlimits(may_protect),
+        online_cpus: online_cpus.trim().into(),
         capabilities,
         oom_score_adj_min: if may_protect { -1000 } else { score.trim().parse().unwrap_or(0) },
     }

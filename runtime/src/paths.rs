@@ -160,6 +160,11 @@ impl ContainerPaths {
         self.data.with_extension("kept")
     }
 
+    /// The record of the attempt that wrote the kept files.
+    pub fn kept_record(&self) -> PathBuf {
+        self.data.with_extension("kept.json")
+    }
+
     pub fn record(&self) -> PathBuf {
         self.data.join("container.json")
     }

@@ -1,105 +1,16 @@
 //! The specs of pods, containers and exec processes, with safe defaults. The agent builds them from
 //! Kubernetes objects.
 
+mod pod;
+
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ContainerName, PodUid, VolumeName};
+use crate::ids::{ContainerName, VolumeName};
 use images::Digest;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PodSpec {
-    pub uid: PodUid,
-    pub namespace: String,
-    pub name: String,
-    pub hostname: String,
-    pub dns: DnsConfig,
-    /// Further lines of /etc/hosts, behind the machine's own on its network; the pod's own address is among them if the agent knows it.
-    pub hosts: Vec<(IpAddr, Vec<String>)>,
-    /// The host's network instead of a namespace of its own.
-    pub host_network: bool,
-    /// What the pod weighs against others (as `Resources::cpu_shares`); by itself as much as any.
-    #[serde(default)]
-    pub cpu_shares: Option<u64>,
-    /// False for a pod that was set up by an agent without PID and storage limits: it stays exempt from them.
-    #[serde(default)]
-    pub has_limits: bool,
-    /// False for a pod that was set up before NET_RAW became a default capability: its containers restart without it.
-    #[serde(default)]
-    pub has_net_raw: bool,
-    /// The most processes and threads of all its containers together.
-    #[serde(default)]
-    pub pids_limit: Option<u64>,
-    #[serde(default)]
-    pub host_pid: bool,
-    /// One PID namespace for all containers of the pod.
-    #[serde(default)]
-    pub shared_pid: bool,
-    #[serde(default)]
-    pub host_ipc: bool,
-    /// Of the pod's own namespaces, by name.
-    #[serde(default)]
-    pub sysctls: BTreeMap<String, String>,
-    /// Ports of the host that lead to the pod. Kept for whoever sets up its network; the runtime opens none.
-    #[serde(default)]
-    pub port_mappings: Vec<PortMapping>,
-    /// Identifies who may read the pod's logs after its removal. Without it, they are not kept.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace_uid: Option<String>,
-}
-
-/// A port of the host that leads to one of the pod's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PortMapping {
-    pub protocol: PortProtocol,
-    pub host_port: u16,
-    pub container_port: u16,
-    /// Only at this address of the host.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host_address: Option<std::net::Ipv4Addr>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum PortProtocol {
-    Tcp,
-    Udp,
-}
-
-impl PodSpec {
-    pub fn new(uid: PodUid, namespace: &str, name: &str) -> Self {
-        Self {
-            uid,
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-            hostname: name.to_owned(),
-            dns: DnsConfig::default(),
-            hosts: Vec::new(),
-            host_network: false,
-            cpu_shares: None,
-            has_limits: false,
-            has_net_raw: true,
-            pids_limit: None,
-            host_pid: false,
-            shared_pid: false,
-            host_ipc: false,
-            sysctls: BTreeMap::new(),
-            port_mappings: Vec::new(),
-            namespace_uid: None,
-        }
-    }
-}
-
-/// The pod's /etc/resolv.conf. Without servers the host's file is copied.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DnsConfig {
-    pub servers: Vec<IpAddr>,
-    pub search: Vec<String>,
-    pub options: Vec<String>,
-}
+pub use pod::*;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
@@ -136,7 +47,7 @@ pub struct ContainerSpec {
     pub stdin_once: bool,
     /// A terminal instead of pipes.
     pub tty: bool,
-    /// The next attempt has the files that this one has written.
+    /// The next attempt has the files that this one has written, and the logs of earlier attempts are kept.
     pub keeps_files: bool,
     /// Its output is not read before somebody attaches.
     pub awaits_viewer: bool,
@@ -144,6 +55,29 @@ pub struct ContainerSpec {
     pub filled: Vec<String>,
     /// Options of tmpfs mounts, by their targets.
     pub tmpfs: BTreeMap<String, TmpfsOptions>,
+    pub devices: Vec<Device>,
+    /// The size at which its log is rotated, instead of the node's default.
+    pub log_max_bytes: Option<u64>,
+    pub log_max_files: Option<u32>,
+}
+
+/// A device of the host, or a directory of devices, that a container may use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    pub source: PathBuf,
+    /// Absolute path in the container.
+    pub target: String,
+    /// A subset of `rwm`: read, write and mknod.
+    pub permissions: String,
+}
+
+/// A resource limit of every process. `u64::MAX` is unlimited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rlimit {
+    /// The name after `RLIMIT_`, in lower case.
+    pub name: String,
+    pub soft: u64,
+    pub hard: u64,
 }
 
 /// How a tmpfs differs from one that is open to everyone.
@@ -182,6 +116,9 @@ impl ContainerSpec {
             awaits_viewer: false,
             filled: Vec::new(),
             tmpfs: BTreeMap::new(),
+            devices: Vec::new(),
+            log_max_bytes: None,
+            log_max_files: None,
         }
     }
 }
@@ -256,6 +193,13 @@ pub struct Resources {
     /// Hard limit in thousandths of a CPU.
     pub cpu_quota_millis: Option<u64>,
     pub memory_limit_bytes: Option<u64>,
+    /// The swap that may be used beyond the memory limit. `u64::MAX` is unlimited.
+    pub swap_bytes: u64,
+    pub memory_reservation_bytes: Option<u64>,
+    /// The CPUs that it may run on, as a list such as `0-2,5`.
+    pub cpuset: Option<String>,
+    /// Clamped to what this process may give.
+    pub rlimits: Vec<Rlimit>,
     pub pids_limit: Option<u64>,
     /// Clamped to what this process may give.
     pub oom_score_adj: Option<i32>,
@@ -267,6 +211,10 @@ pub struct Security {
     pub user: Option<String>,
     pub group: Option<u32>,
     pub supplementary_groups: Vec<u32>,
+    /// Further groups, by name in the image or by ID. An exec process keeps them even as another user.
+    pub added_groups: Vec<String>,
+    /// MKNOD is a default capability, if the host can keep the container from opening other devices.
+    pub may_create_devices: bool,
     /// All capabilities, the host's devices, writable /sys and cgroups, no seccomp filter, nothing masked.
     pub privileged: bool,
     /// Names without `CAP_`, upper case; `ALL` adds or drops all.
@@ -286,6 +234,8 @@ impl Default for Security {
             user: None,
             group: None,
             supplementary_groups: Vec::new(),
+            added_groups: Vec::new(),
+            may_create_devices: false,
             privileged: false,
             add_capabilities: Vec::new(),
             drop_capabilities: Vec::new(),

@@ -65,6 +65,8 @@ pub enum ExitReason {
     CannotRun,
     /// Its shim was killed (or the host went down), and the container with it.
     ShimLost,
+    /// It was created, and has not been started.
+    NotStarted,
 }
 
 impl ExitReason {
@@ -76,6 +78,7 @@ impl ExitReason {
             Self::OomKilled => "OOMKilled",
             Self::CannotRun => "ContainerCannotRun",
             Self::ShimLost => "ShimLost",
+            Self::NotStarted => "Created",
         }
     }
 }
@@ -104,7 +107,9 @@ impl Exit {
     }
 
     pub(crate) fn shim_lost(started_at: Option<Timestamp>, finished_at: Timestamp) -> Self {
-        let message = "the container was terminated because its shim or its node went down".to_owned();
+        let message =
+            "the container was terminated because its node restarted or its supervisor process was killed"
+                .to_owned();
         let reason = ExitReason::ShimLost;
         Self { code: 137, signal: Some(9), oom_killed: false, reason, message, started_at, finished_at }
     }

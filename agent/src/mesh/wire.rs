@@ -144,6 +144,56 @@ pub enum SessionMode {
         cwd: Option<String>,
         user: Option<String>,
     },
+    /// Start an additional process without input or output. The session ends once it has started.
+    ExecDetached { args: Vec<String>, env: Vec<(String, String)>, cwd: Option<String>, user: Option<String> },
+    /// Read a log, with its streams separate. From cluster version 5 on.
+    Log(LogRequest),
+    /// Access a path in the container, which need not be running. From cluster version 5 on.
+    Files { path: String, action: FileAction },
+}
+
+/// The lines of a log that are sent as `Stdout` and `Stderr`, followed by `Exit`.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct LogRequest {
+    pub selection: LogSelection,
+    /// RFC 3339.
+    pub until: Option<String>,
+    /// Begin with the container's earlier runs.
+    pub all_runs: bool,
+}
+
+/// What is done with a path. The first output is `Stat` or `Failed`, and only `Exit` reports success.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum FileAction {
+    Stat,
+    /// Send it as a tar archive in `Stdout` frames, under this name. With `.`, a directory's contents are at the top.
+    Read {
+        name: String,
+    },
+    /// Extract the tar archive in `Stdin` frames, up to `StdinEnd`, into this directory. Unless it `keeps_owners`,
+    /// the files belong to the container's user.
+    Write {
+        keeps_owners: bool,
+        allows_tmpfs: bool,
+    },
+}
+
+/// The metadata of a file in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct FileStat {
+    /// `st_mode`, including the file type.
+    pub mode: u32,
+    pub size: u64,
+    /// Unix seconds and nanoseconds.
+    pub modified: (i64, i64),
+    /// For a symlink, the absolute path that it finally leads to.
+    pub link_target: Option<String>,
+}
+
+impl FileStat {
+    pub fn is_directory(&self) -> bool {
+        self.mode & nix::libc::S_IFMT == nix::libc::S_IFDIR
+    }
 }
 
 /// The result of a voter's probe of a node.
@@ -197,6 +247,8 @@ pub enum ExecFrame {
         width: u16,
         height: u16,
     },
+    /// Describes the path of `SessionMode::Files`; `None` if it does not exist. From cluster version 5 on.
+    Stat(Option<FileStat>),
 }
 
 /// The response to a request.

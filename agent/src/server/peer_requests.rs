@@ -27,7 +27,7 @@ use crate::node::fabric::{FabricHandle, draining};
 use crate::node::images::{Images, parse_digest};
 use crate::recovery::rebuild::admission::{self, RejoinRequest};
 use crate::recovery::{Recovery, consistency};
-use crate::server::pod_streams::{self, Source, ports, sessions};
+use crate::server::pod_streams::{self, PodAccess, Source, ports, sessions};
 use crate::server::skein_api;
 use crate::{keyring, recovery, timing};
 
@@ -41,6 +41,7 @@ pub struct PeerServer {
     pub gossip: mpsc::UnboundedSender<GossipRequest>,
     pub images: Arc<Images>,
     pub runtime: Arc<Runtime>,
+    pub access: Arc<PodAccess>,
     pub fabric: FabricHandle,
     pub drills: Arc<crate::drills::Drills>,
     pub monitor: Arc<crate::monitor::Monitor>,
@@ -179,10 +180,10 @@ async fn answer(
         }
         Request::Exec { uid, container, args, stdin } => {
             let mode = SessionMode::Exec { args, stdin, tty: false };
-            return sessions::serve(&peers.runtime, &uid, &container, mode, send, receive).await;
+            return sessions::serve(&peers.access, &uid, &container, mode, send, receive).await;
         }
         Request::Session { uid, container, mode } => {
-            return sessions::serve(&peers.runtime, &uid, &container, mode, send, receive).await;
+            return sessions::serve(&peers.access, &uid, &container, mode, send, receive).await;
         }
         Request::Dial { uid, port } => {
             return ports::serve(&peers.runtime, &uid, port, send, receive).await;

@@ -1,13 +1,14 @@
-//! Pod streams: logs, exec, attach and port forwarding. Any agent accepts the request and relays it to the
+//! Pod streams: logs, exec, attach, copies and port forwarding. Any agent accepts the request and relays it to the
 //! pod's node.
 
 mod channels;
 mod client;
 pub(crate) mod deleted;
 mod exec;
+pub(crate) mod files;
 mod forward;
 mod frames;
-mod logs;
+pub(crate) mod logs;
 pub(crate) mod multiplex;
 pub(crate) mod ports;
 pub(crate) mod sessions;
@@ -28,7 +29,7 @@ use crate::objects::{Freshness, Objects, Target};
 
 pub(crate) use exec::exec_or_attach;
 pub(crate) use forward::forward;
-pub(crate) use frames::{attach, exec, forward as own_forward};
+pub(crate) use frames::{attach, copy, exec, forward as own_forward, log as own_log};
 pub use frames::{read_frame, write_frame};
 pub(crate) use logs::{Source, log, serve_log};
 

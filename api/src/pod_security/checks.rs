@@ -5,11 +5,25 @@
 use std::collections::BTreeSet;
 
 use super::{Level, Standard, Version, Violation, all_containers};
+use crate::containers::process::{PROCESS, Process};
 use crate::containers::{PIDS_LIMIT, STORAGE_EVICTION, USER};
 use crate::typed::{Container, PodTemplateSpec, SeccompType, SecurityContext};
 
 /// The highest PID limit that a pod may choose. It is below the default with any usual `kernel.pid_max`.
 const MAX_PIDS: i64 = 4096;
+/// The hard limits that protect the node, with the defaults that a pod may not exceed. The others are unlimited by
+/// default, or covered by the PID limit.
+const MAX_ULIMITS: [(&str, u64); 6] = [
+    ("memlock", 8 << 20),
+    ("msgqueue", 819_200),
+    ("nice", 0),
+    ("nofile", 65_536),
+    ("rtprio", 0),
+    ("sigpending", 4096),
+];
+/// The node's default for all files of one log. The shim rotates them, outside the pod's CPU limit.
+const MAX_LOG_BYTES: u64 = 50 << 20;
+const MIN_LOG_FILE_BYTES: u64 = 64 << 10;
 const CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE SETFCAP SETGID \
     SETPCAP SETUID SYS_CHROOT";
 const VOLUME_TYPES: &str =
@@ -34,7 +48,7 @@ pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
     let baseline = |since| standard.level >= Level::Baseline && subject.is_since(since);
     let restricted = |since| standard.level == Level::Restricted && subject.is_since(since);
     // A restricted check replaces the baseline check of the same field.
-    let checks: [(bool, Check); 21] = [
+    let checks: [(bool, Check); 23] = [
         (baseline(0), app_armor),
         (baseline(0) && !restricted(22), added_capabilities),
         (baseline(0), host_namespaces),
@@ -50,6 +64,8 @@ pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
         (baseline(0), host_process),
         (baseline(0), pids_limit),
         (baseline(0), storage_eviction),
+        (baseline(0), process_settings),
+        (restricted(0), root_group),
         (restricted(8), privilege_escalation),
         (restricted(22), dropped_capabilities),
         (restricted(0), volume_types),
@@ -90,6 +106,12 @@ impl<'a> Subject<'a> {
     fn contexts(self, fails: impl Fn(SecurityContext<'a>) -> bool) -> Vec<String> {
         let pod = fails(self.context()).then(|| "the pod".to_string());
         pod.into_iter().chain(self.containers(|container| fails(container.security_context()))).collect()
+    }
+
+    /// The node does not start a pod whose annotation is invalid.
+    fn process(self) -> Process {
+        let text = self.pod.metadata().annotations().get(PROCESS);
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
     /// The annotations that fail a test of key and value.
@@ -242,6 +264,45 @@ fn pids_limit(subject: Subject<'_>) -> Option<Violation> {
 fn storage_eviction(subject: Subject<'_>) -> Option<Violation> {
     let found = subject.annotations(|key, value| (key, value) == (STORAGE_EVICTION, "false"));
     report("storage eviction exemption", found, "remove it")
+}
+
+/// Settings that reach the node, or take more of it than the pod's requests and limits account for.
+fn process_settings(subject: Subject<'_>) -> Option<Violation> {
+    let process = subject.process();
+    let devices = process.devices.iter().map(|device| format!("--device (volume {:?})", device.volume));
+    let ulimits = process.ulimits.iter().filter_map(|limit| {
+        let (name, most) = MAX_ULIMITS.iter().find(|(name, _)| *name == limit.name)?;
+        (limit.hard.cast_unsigned() > *most)
+            .then(|| format!("--ulimit {name}={} (at most {most})", limit.hard))
+    });
+    let memory = subject
+        .pod
+        .spec()
+        .containers()
+        .next()
+        .and_then(|first| first.resources().limits().quantity("memory"));
+    let swap = process.memory_swap.filter(|total| memory.is_some_and(|memory| memory.units() != *total));
+    let (size, count) = (process.log_size.unwrap_or(10 << 20), process.log_file_count().unwrap_or(5));
+    let others = [
+        process.oom_score_adj.filter(|score| *score < 0).map(|score| format!("--oom-score-adj {score} (at least 0)")),
+        process.cpu_shares.filter(|shares| *shares > 2).map(|shares| format!("--cpu-shares {shares}")),
+        swap.map(|total| format!("--memory-swap {total} (no more than --memory)")),
+        (size < MIN_LOG_FILE_BYTES || count > 10 || size.saturating_mul(count.into()) > MAX_LOG_BYTES).then(|| {
+            format!("--log-opt max-size={size} max-file={count} (at most 10 files of 64k or more, and 50m in total)")
+        }),
+    ];
+    let found = devices.chain(ulimits).chain(others.into_iter().flatten());
+    report("process settings", found.collect(), &format!("change the flags, or the annotation {PROCESS}"))
+}
+
+/// The image decides which names are group 0.
+fn root_group(subject: Subject<'_>) -> Option<Violation> {
+    let found = subject.process().groups.into_iter().filter(|group| !matches!(group.parse(), Ok(1_u32..)));
+    report(
+        "supplementary groups",
+        found.map(|group| format!("--group-add {group:?}")).collect(),
+        "use an ID other than 0",
+    )
 }
 
 fn privilege_escalation(subject: Subject<'_>) -> Option<Violation> {

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::containers::process::PROCESS;
 
 const BASELINE: Standard = Standard { level: Level::Baseline, version: Version::Latest };
 const RESTRICTED: Standard = Standard { level: Level::Restricted, version: Version::Latest };
@@ -34,6 +35,32 @@ fn skeins_annotations_do_not_get_around_a_level() {
         (containers::PIDS_LIMIT, "-1", "PID limit", "PID limit"),
         (containers::PIDS_LIMIT, "0", "PID limit", "PID limit"),
         (containers::PIDS_LIMIT, "4097", "PID limit", "PID limit"),
+        (PROCESS, r#"{"groups":["5"],"oomScoreAdj":0,"logSize":1048576,"cpusetCpus":"0"}"#, "", ""),
+        (PROCESS, r#"{"ulimits":[{"name":"nofile","soft":1,"hard":65536}]}"#, "", ""),
+        (
+            PROCESS,
+            r#"{"ulimits":[{"name":"memlock","soft":1,"hard":-1}]}"#,
+            "process settings",
+            "process settings",
+        ),
+        (
+            PROCESS,
+            r#"{"ulimits":[{"name":"rtprio","soft":0,"hard":1}]}"#,
+            "process settings",
+            "process settings",
+        ),
+        (
+            PROCESS,
+            r#"{"devices":[{"volume":"v","permissions":"r"}]}"#,
+            "process settings",
+            "process settings",
+        ),
+        (PROCESS, r#"{"oomScoreAdj":-1}"#, "process settings", "process settings"),
+        (PROCESS, r#"{"cpuShares":1024}"#, "process settings", "process settings"),
+        (PROCESS, r#"{"logFiles":6}"#, "process settings", "process settings"),
+        (PROCESS, r#"{"logSize":1}"#, "process settings", "process settings"),
+        (PROCESS, r#"{"groups":["00"]}"#, "", "supplementary groups"),
+        (PROCESS, r#"{"groups":["wheel"]}"#, "", "supplementary groups"),
         (containers::STORAGE_EVICTION, "true", "", ""),
         (containers::STORAGE_EVICTION, "false", "storage eviction exemption", "storage eviction exemption"),
     ] {

@@ -1,17 +1,20 @@
 //! `skein logs`: selects containers, and prints or follows their logs.
 
 mod deleted;
+mod source;
 
 use std::time::Duration;
 
+use api::Object;
 use clap::Args;
-use http_body_util::BodyExt;
+use jiff::Timestamp;
 use tokio::sync::mpsc;
 
 use super::durations::seconds;
 use super::{CommandError, Scope, pods, resources};
 use crate::client::{Client, ClientError, escape, start};
 use crate::output;
+use source::{Chunk, Source};
 
 /// How often to poll for the container's exit, and the interval.
 const ENDING: u32 = 50;
@@ -45,20 +48,51 @@ pub struct Logs {
     #[arg(short = 'p', long)]
     previous: bool,
     /// Show the logs of a deleted pod, by name or ID. Without a pod, list the deleted pods whose logs are kept.
-    #[arg(long, conflicts_with_all = ["selector", "follow"])]
+    #[arg(long, conflicts_with_all = ["selector", "follow", "until", "split_streams"])]
     deleted: bool,
-    /// Number of lines to show from the end; -1 shows all.
-    #[arg(long, allow_negative_numbers = true)]
+    /// Number of lines to show from the end; -1 or "all" shows all.
+    #[arg(long, allow_negative_numbers = true, value_parser = line_count)]
     tail: Option<i64>,
-    /// Show only logs newer than this duration, such as 5m.
-    #[arg(long, value_name = "TIME", value_parser = seconds, conflicts_with = "since_time")]
-    since: Option<u64>,
+    /// Show only logs newer than this duration or time, such as 5m or 2026-01-31T10:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = moment, conflicts_with = "since_time")]
+    since: Option<Moment>,
     /// Show only logs after this time, such as 2026-01-31T10:00:00Z.
     #[arg(long, value_name = "TIME")]
-    since_time: Option<jiff::Timestamp>,
+    since_time: Option<Timestamp>,
+    /// Show only logs older than this duration or time.
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    until: Option<Moment>,
+    /// Write the container's standard error to standard error, instead of merging it into the output.
+    #[arg(long)]
+    split_streams: bool,
     /// Prefix each line with a timestamp.
     #[arg(short = 't', long)]
     timestamps: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Moment {
+    SecondsAgo(u64),
+    At(Timestamp),
+}
+
+/// A duration, or a time: RFC 3339, a local date with an optional time, or Unix seconds.
+fn moment(text: &str) -> Result<Moment, String> {
+    let unix = text.parse().ok().filter(|seconds| *seconds >= 1e9);
+    let unix = unix.and_then(|seconds| jiff::SignedDuration::try_from_secs_f64(seconds).ok());
+    let local = || text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok();
+    let found = match unix {
+        Some(since_1970) => Timestamp::from_duration(since_1970).ok().map(Moment::At),
+        None if let Ok(seconds) = seconds(text) => Some(Moment::SecondsAgo(seconds)),
+        None => text.parse().ok().or_else(|| Some(local()?.timestamp())).map(Moment::At),
+    };
+    found.ok_or_else(|| {
+        "expected a duration such as 30s, 5m or 1h30m, or a time such as 2026-01-31T10:00:00Z".into()
+    })
+}
+
+fn line_count(text: &str) -> Result<i64, String> {
+    if text == "all" { Ok(-1) } else { text.parse().map_err(|_| "expected a number, or all".into()) }
 }
 
 impl Logs {
@@ -67,6 +101,17 @@ impl Logs {
             return deleted::run(&self, client).await;
         }
         match (self.existing(client).await, &self.pod) {
+            // For Docker, -n is the number of lines.
+            (
+                Err(CommandError::Client(ClientError::Api { code: code @ (403 | 404), message, object })),
+                _,
+            ) if line_count(&self.scope.namespace).is_ok() => {
+                let given = &self.scope.namespace;
+                let message = format!(
+                    "{message}\n  -n selects the namespace \"{given}\": for the last lines, use '--tail {given}'"
+                );
+                Err(ClientError::Api { code, message, object }.into())
+            }
             (Err(CommandError::Client(ClientError::Api { code: 404, message, object })), Some(word)) => {
                 let message = deleted::with_hint(client, &self.scope.namespace, word, message).await;
                 Err(ClientError::Api { code: 404, message, object }.into())
@@ -84,12 +129,22 @@ impl Logs {
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
         let place = resources::path(resources::kind("pods")?, &self.scope.namespace, &pod);
         let before = if self.follow { pods::running(client, &place, &container).await } else { None };
-        let mut body = client.stream(&self.path(&place, &container, self.tail), "*/*").await?;
-        while let Some(Ok(frame)) = body.frame().await
+        // A user may be allowed to read a pod's log, but not the pod.
+        let named = || serde_json::json!({"metadata": {"name": pod}});
+        let object = Object(client.get(&place).await.unwrap_or_else(|_| named()));
+        let mut source = Source::open(self, client, &object, &container, self.tail).await?;
+        while let Some(chunk) = source.next().await
             && !output::has_ended()
         {
-            frame.data_ref().into_iter().for_each(|bytes| output::write(bytes));
+            chunk.print();
         }
+        if source.was_interrupted() && !output::has_ended() {
+            return Err(CommandError::Incomplete(
+                "the log stream was interrupted: the agent on the container's node stopped or is unreachable"
+                    .into(),
+            ));
+        }
+        let before = before.filter(|_| self.until.is_none());
         if before.is_some() && !output::has_ended() {
             client.wait_for_agent().await?;
         }
@@ -108,20 +163,26 @@ impl Logs {
         )))
     }
 
-    fn path(&self, place: &str, container: &str, tail: Option<i64>) -> String {
+    fn query(&self, container: &str, tail: Option<i64>) -> String {
         let mut query =
             format!("follow={}&previous={}&timestamps={}", self.follow, self.previous, self.timestamps);
         query.push_str(&format!("&container={}", escape(container)));
         if let Some(tail) = tail.filter(|tail| *tail >= 0) {
             query.push_str(&format!("&tailLines={tail}"));
         }
-        if let Some(seconds) = self.since {
-            query.push_str(&format!("&sinceSeconds={seconds}"));
+        match self.since.or(self.since_time.map(Moment::At)) {
+            Some(Moment::SecondsAgo(seconds)) => query.push_str(&format!("&sinceSeconds={seconds}")),
+            Some(Moment::At(time)) => query.push_str(&format!("&sinceTime={}", escape(&time.to_string()))),
+            None => {}
         }
-        if let Some(time) = self.since_time {
-            query.push_str(&format!("&sinceTime={}", escape(&time.to_string())));
-        }
-        format!("{place}/log?{query}")
+        let until = self.until.map(|until| match until {
+            Moment::SecondsAgo(seconds) => agent::clock::wall()
+                .checked_sub(Duration::from_secs(seconds))
+                .unwrap_or(Timestamp::UNIX_EPOCH),
+            Moment::At(time) => time,
+        });
+        query.extend(until.map(|time| format!("&untilTime={}", escape(&time.to_string()))));
+        query
     }
 
     /// Prints the logs of several containers sequentially or, when following, interleaved as lines arrive.
@@ -143,14 +204,13 @@ impl Logs {
             }
         };
         let tail = self.tail.or(self.selector.is_some().then_some(FEW));
-        let (lines, mut shown) = mpsc::channel::<Vec<u8>>(16);
+        let (lines, mut shown) = mpsc::channel::<Chunk>(16);
         let mut failure = None;
         for pod in &pods {
             let name = pod["metadata"]["name"].as_str().unwrap_or("");
             for container in pods::containers(pod, self.container.as_deref(), self.all_containers) {
                 let prefix = if self.prefix { format!("[pod/{name}/{container}] ") } else { String::new() };
-                let path = self.path(&resources::path(kind, namespace, name), &container, tail);
-                match client.stream(&path, "*/*").await {
+                match Source::open(self, client, &Object(pod.clone()), &container, tail).await {
                     Ok(body) if self.follow => start(pass(body, prefix, lines.clone())),
                     Ok(body) => print_lines(body, prefix).await,
                     // A container that has not started does not prevent reading the others.
@@ -165,39 +225,53 @@ impl Logs {
         while let Some(line) = shown.recv().await
             && !output::has_ended()
         {
-            output::write(&line);
+            line.print();
         }
         match failure {
-            Some(error) if pods.len() == 1 => Err(error.into()),
+            Some(error) if pods.len() == 1 => Err(error),
             _ => Ok(()),
         }
     }
 }
 
-async fn print_lines(body: hyper::body::Incoming, prefix: String) {
+async fn print_lines(body: Source, prefix: String) {
     let (lines, mut shown) = mpsc::channel(16);
     start(pass(body, prefix, lines));
     while let Some(line) = shown.recv().await {
-        output::write(&line);
+        line.print();
     }
 }
 
 /// Forwards complete lines, so that several logs can be interleaved.
-async fn pass(mut body: hyper::body::Incoming, prefix: String, lines: mpsc::Sender<Vec<u8>>) {
-    let mut rest = Vec::new();
-    while let Some(Ok(frame)) = body.frame().await {
-        frame.data_ref().into_iter().for_each(|bytes| rest.extend_from_slice(bytes));
+async fn pass(mut source: Source, prefix: String, lines: mpsc::Sender<Chunk>) {
+    let mut rests = [Vec::new(), Vec::new()];
+    while let Some(Chunk { is_stderr, bytes }) = source.next().await {
+        let rest = &mut rests[usize::from(is_stderr)];
+        rest.extend(bytes);
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        let text: Vec<u8> = rest.drain(..whole).collect();
-        if !text.is_empty() && lines.send(with_prefix(&text, &prefix)).await.is_err() {
+        let bytes = with_prefix(rest.drain(..whole).as_slice(), &prefix);
+        if lines.send(Chunk { is_stderr, bytes }).await.is_err() {
             return;
         }
     }
-    if !rest.is_empty() {
-        let _ = lines.send(with_prefix(&rest, &prefix)).await;
+    for (rest, is_stderr) in rests.iter().zip([false, true]) {
+        let _ = lines.send(Chunk { is_stderr, bytes: with_prefix(rest, &prefix) }).await;
     }
 }
 
 fn with_prefix(text: &[u8], prefix: &str) -> Vec<u8> {
     text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| [prefix.as_bytes(), line].concat()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moment_is_a_duration_or_a_time() {
+        assert_eq!(["90", "1m30s"].map(moment), [Ok(Moment::SecondsAgo(90)), Ok(Moment::SecondsAgo(90))]);
+        assert_eq!(moment("1767225600.5"), moment("2026-01-01T01:00:00.5+01:00"));
+        assert!(matches!(moment("2026-01-01"), Ok(Moment::At(_))));
+        assert!(["soon", "-5s", "inf", ""].iter().all(|text| moment(text).is_err()));
+    }
 }

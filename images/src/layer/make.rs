@@ -45,7 +45,7 @@ pub(super) fn file(
 }
 
 /// Zeros become holes: what was sparse is written out in an archive, and may be far larger than the disk.
-fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
+pub(super) fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
     let (mut buffer, mut length, mut ends_in_hole) = ([0; 32 << 10], 0, false);
     loop {
         let count = match bytes.read(&mut buffer) {

@@ -121,7 +121,7 @@ fn copy(
     }
 }
 
-fn header(kind: EntryType, mode: u32, (uid, gid): (u32, u32), seconds: u64) -> Header {
+pub(super) fn header(kind: EntryType, mode: u32, (uid, gid): (u32, u32), seconds: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_size(0);

@@ -78,7 +78,8 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
     if security.privileged {
         return Ok(ALL.into_iter().filter(held).collect());
     }
-    let mut set: Capabilities = DEFAULT.iter().copied().filter(held).collect();
+    let mknod = (security.may_create_devices && host.filters_devices).then_some(Cap::Mknod);
+    let mut set: Capabilities = DEFAULT.iter().copied().chain(mknod).filter(held).collect();
     for name in &security.drop_capabilities {
         match name.to_ascii_uppercase().as_str() {
             "ALL" => set.clear(),

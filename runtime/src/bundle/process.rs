@@ -7,18 +7,15 @@
 use std::os::fd::OwnedFd;
 
 use libcontainer::oci_spec::OciSpecError;
-use libcontainer::oci_spec::runtime::{
-    PosixRlimitBuilder, PosixRlimitType, Process, ProcessBuilder, User, UserBuilder,
-};
+use libcontainer::oci_spec::runtime::{Process, ProcessBuilder, User, UserBuilder};
 
-use super::{BundleError, BundleInput, capabilities, user};
+use super::{BundleError, BundleInput, capabilities, limits, user};
 use crate::spec::{ContainerSpec, ExecSpec, Security};
 use images::ImageConfig;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// A terminal type that every terminal supports.
 const TERM: &str = "TERM=xterm";
-const NOFILE: u64 = 65_536;
 
 pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
     let (spec, image) = (input.spec, input.image);
@@ -28,8 +25,6 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
     if security.non_root && matches!(user.uid, 0 | u32::MAX) {
         return Err(BundleError::Root);
     }
-    let nofile = NOFILE.min(input.host.nofile_hard);
-    let nofile = PosixRlimitBuilder::default().typ(PosixRlimitType::RlimitNofile).hard(nofile).soft(nofile);
     let mut process = ProcessBuilder::default()
         .terminal(spec.tty)
         .user(oci_user(&user)?)
@@ -37,7 +32,7 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
         .env(environment(spec, image, input.hostname, &user.home)?)
         .cwd(working_dir(spec, image))
         .capabilities(capabilities::sets(&capabilities::capabilities(security, input.host)?)?)
-        .rlimits([nofile.build()?])
+        .rlimits(limits::rlimits(&spec.resources, input.host)?)
         .build()?;
     // Absent, not false: libcontainer then installs the seccomp filter while it still has the privilege to.
     process.set_no_new_privileges((security.no_new_privileges && !security.privileged).then_some(true));
@@ -73,8 +68,13 @@ pub(crate) fn exec_process(mut process: Process, exec: &ExecSpec) -> Result<Proc
 }
 
 /// Runs a process as another user, who is looked up in the container's root.
-pub(crate) fn exec_as(process: &mut Process, root: &OwnedFd, user: &str) -> Result<(), BundleError> {
-    let user = user::resolve(root, &Security::default(), user)?;
+pub(crate) fn exec_as(
+    process: &mut Process,
+    root: &OwnedFd,
+    user: &str,
+    added_groups: Vec<String>,
+) -> Result<(), BundleError> {
+    let user = user::resolve(root, &Security { added_groups, ..Security::default() }, user)?;
     process.set_user(oci_user(&user)?);
     merge(process.env_mut().get_or_insert_default(), &[("HOME".into(), user.home)])
 }

@@ -15,7 +15,8 @@ fn host() -> HostFacts {
         unified_cgroups: true,
         filters_devices: true,
         swap_accounting: true,
-        nofile_hard: 20_000,
+        highest_rlimits: [("nofile", 20_000)].into(),
+        online_cpus: "0-3,6".into(),
         capabilities: ALL_HELD,
         oom_score_adj_min: -5,
     }
@@ -49,6 +50,7 @@ fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<
         host_pid: false,
         binds: &binds,
         devices: &[],
+        granted: &[],
         v1_cgroups: &[],
     })?;
     Ok(json!(config))
@@ -94,6 +96,32 @@ fn requested_limits_are_clamped_to_the_allowed_range() {
     assert_eq!(resources["pids"]["limit"], 7);
     assert_eq!(config["process"]["oomScoreAdj"], -5);
     assert_eq!(config["process"]["rlimits"][0]["hard"], 20_000);
+}
+
+#[test]
+fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
+    let limited = |swap_bytes, cpuset: &str| {
+        config_of(|spec, host| {
+            host.unified_cgroups = false;
+            let limit = |name: &str| crate::spec::Rlimit { name: name.into(), soft: 5, hard: u64::MAX };
+            spec.resources.rlimits = vec![limit("nofile"), limit("core")];
+            (spec.resources.memory_limit_bytes, spec.resources.swap_bytes) = (Some(100), swap_bytes);
+            spec.resources.cpuset = Some(cpuset.into());
+            spec.resources.memory_reservation_bytes = Some(20);
+            assert_eq!(host.unmet_limits(&spec.resources).len(), 2);
+        })
+    };
+    let config = limited(50, "1-2,6").unwrap();
+    let rlimit = |name: &str, hard: u64| json!({"type": name, "soft": 5, "hard": hard});
+    assert_eq!(
+        config["process"]["rlimits"],
+        json!([rlimit("RLIMIT_CORE", u64::MAX), rlimit("RLIMIT_NOFILE", 20_000)])
+    );
+    assert_eq!(config["linux"]["resources"]["memory"], json!({"limit": 100, "swap": 150, "reservation": 20}));
+    assert_eq!(limited(u64::MAX, "0").unwrap()["linux"]["resources"]["memory"]["swap"], -1);
+    for cpuset in ["4", "3-6", "2-1", "x"] {
+        assert!(matches!(limited(0, cpuset), Err(BundleError::NoSuchCpus { .. })), "{cpuset}");
+    }
 }
 
 #[test]

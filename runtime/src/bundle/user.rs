@@ -22,7 +22,7 @@ pub enum UserError {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct User {
+pub(crate) struct User {
     pub uid: u32,
     pub gid: u32,
     pub groups: Vec<u32>,
@@ -36,7 +36,7 @@ struct PasswdEntry {
     home: String,
 }
 
-pub(super) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> Result<User, UserError> {
+pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> Result<User, UserError> {
     let text = security.user.as_deref().unwrap_or(image_user);
     let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     let user = if user.is_empty() { "0" } else { user };
@@ -53,6 +53,9 @@ pub(super) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
         (None, None) => own_gid,
     };
     let mut all = security.supplementary_groups.clone();
+    for group in &security.added_groups {
+        all.push(find_group(&groups, group)?);
+    }
     let mut home = "/".to_owned();
     if let Some(entry) = entry {
         all.extend(memberships(&groups, &entry.name));

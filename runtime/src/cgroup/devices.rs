@@ -1,4 +1,5 @@
-//! Restricts an unprivileged container to the standard devices, whichever device nodes it can reach.
+//! Restricts an unprivileged container to the standard devices and those it was given, whichever device nodes it
+//! can reach.
 //!
 //! On cgroup v1, libcontainer configures the `devices` controller. On v2 that takes an eBPF program, for which
 //! libcontainer would need libbpf, so the program is assembled and attached here.
@@ -6,7 +7,10 @@
 use std::fs::File;
 use std::os::fd::OwnedFd;
 
+use libcontainer::oci_spec::runtime::LinuxDeviceType;
+
 use super::{CgroupError, Cgroups, below, write};
+use crate::bundle::GrantedDevice;
 use crate::ids::{ContainerName, PodUid};
 use crate::sys;
 
@@ -36,7 +40,7 @@ impl Cgroups {
             // libcontainer creates no container without the controller.
             return DeviceFilter::Controller;
         }
-        sys::load_device_program(&program()).map(DeviceFilter::Program).unwrap_or_else(|error| {
+        sys::load_device_program(&program(&[])).map(DeviceFilter::Program).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the eBPF device filter: only privileged containers can use device nodes in host paths");
             DeviceFilter::Unavailable
         })
@@ -48,18 +52,27 @@ impl Cgroups {
         filter: &DeviceFilter,
         uid: &PodUid,
         name: &ContainerName,
+        granted: &[GrantedDevice],
     ) -> Result<(), CgroupError> {
         let has = |controllers: &[String]| self.unified || controllers.iter().any(|name| name == "devices");
         let Some(hierarchy) = self.hierarchies.iter().find(|hierarchy| has(&hierarchy.controllers)) else {
             return Err(CgroupError::NotMounted);
         };
         let path = below(&hierarchy.mount, &self.container(uid, name));
+        let attach = |program: &OwnedFd| sys::attach_device_program(program, File::open(&path)?);
+        let failed = |source| CgroupError::DeviceFilter { path: path.clone(), source };
         match filter {
+            DeviceFilter::Controller
+                if granted.iter().any(|one| (one.device.major(), one.device.minor()) == (5, 1)) =>
+            {
+                Ok(())
+            }
             // libcontainer also allows the host's console.
             DeviceFilter::Controller => write(&path.join("devices.deny"), "c 5:1 rwm"),
-            DeviceFilter::Program(program) => File::open(&path)
-                .and_then(|cgroup| sys::attach_device_program(program, &cgroup))
-                .map_err(|source| CgroupError::DeviceFilter { path, source }),
+            DeviceFilter::Program(standard) if granted.is_empty() => attach(standard).map_err(failed),
+            DeviceFilter::Program(_) => {
+                sys::load_device_program(&program(granted)).and_then(|own| attach(&own)).map_err(failed)
+            }
             DeviceFilter::Unavailable => Ok(()),
         }
     }
@@ -67,14 +80,16 @@ impl Cgroups {
 
 /// The program returns 1 to allow an access. Its argument points to three 32-bit words: the access in the upper
 /// half and the device type in the lower half, the major number, and the minor number.
-fn program() -> Vec<[u8; 8]> {
+fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     const LOAD_WORD: u8 = 0x61;
     const SET: u8 = 0xb7;
     const AND: u8 = 0x57;
     const SHIFT_RIGHT: u8 = 0x77;
     const SKIP_IF_EQUAL: u8 = 0x15;
     const SKIP_UNLESS_EQUAL: u8 = 0x55;
+    const SKIP_IF_ANY_BIT: u8 = 0x45;
     const ACCESS_MKNOD: i32 = 1;
+    const TYPE_BLOCK: i32 = 1;
     const TYPE_CHARACTER: i32 = 2;
     let (result, argument, access, kind, major, minor) = (0, 1, 2, 3, 4, 5);
     let load = |register: u8, offset| instruction(LOAD_WORD, argument << 4 | register, offset, 0);
@@ -84,6 +99,17 @@ fn program() -> Vec<[u8; 8]> {
     // Creating a node gives no access to its device.
     code.push(instruction(SKIP_UNLESS_EQUAL, access, 2, ACCESS_MKNOD));
     code.extend(exit_with(1));
+    for GrantedDevice { device, permissions, .. } in granted {
+        let its_kind = if device.typ() == LinuxDeviceType::B { TYPE_BLOCK } else { TYPE_CHARACTER };
+        let denied = [('r', 2), ('w', 4)].into_iter().filter(|(letter, _)| !permissions.contains(*letter));
+        code.extend([
+            instruction(SKIP_UNLESS_EQUAL, kind, 5, its_kind),
+            instruction(SKIP_UNLESS_EQUAL, major, 4, i32::try_from(device.major()).unwrap_or(-1)),
+            instruction(SKIP_UNLESS_EQUAL, minor, 3, i32::try_from(device.minor()).unwrap_or(-1)),
+            instruction(SKIP_IF_ANY_BIT, access, 2, denied.map(|(_, bit)| bit).sum()),
+        ]);
+        code.extend(exit_with(1));
+    }
     code.push(instruction(SKIP_IF_EQUAL, kind, 2, TYPE_CHARACTER));
     code.extend(exit_with(0));
     for (its_major, its_minor) in ALLOWED {

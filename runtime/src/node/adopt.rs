@@ -45,7 +45,7 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     }
     for container in pod.state().containers {
         // The previous agent may have exited during `skein commit`, which pauses the container.
-        if let Err(error) = inner.cgroups.freeze(uid, &container.name, false) {
+        if let Err(error) = inner.cgroups.freeze(uid, &container.name, pod.is_paused(&container.name)) {
             tracing::error!(%uid, %error, "cannot unpause a container");
         }
     }
@@ -143,7 +143,11 @@ fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, news: News) {
 /// would kill them.
 async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let spec = pod.spec();
-    let containers = pod.state().containers.into_iter().filter(|_| spec.shared_pid || spec.host_pid);
+    let containers = pod
+        .state()
+        .containers
+        .into_iter()
+        .filter(|_| spec.shared_pid || spec.host_pid || spec.joined.pid.is_some());
     for ended in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
         let (inner, uid_too, name) = (Arc::clone(inner), uid.clone(), ended.name.clone());
         if let Err(error) = blocking(move || inner.cgroups.kill_container(&uid_too, &name)).await {

@@ -1,5 +1,5 @@
 //! Reads a container's changes from its overlay upper directory, whether or not it is running. The container
-//! cannot be restarted or removed meanwhile, and is always unpaused afterwards.
+//! cannot be restarted or removed meanwhile, and stays paused only if a user has paused it.
 
 use std::io;
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ impl Runtime {
             let (layers, _) = inner.images.unpacked(&record.image).map_err(io::Error::other)?;
             let mounts = [record.mounts, MOUNTED.map(String::from).into()].concat();
             let freeze = |frozen| {
-                if pause {
+                if pause && !pod.is_paused(&name) {
                     inner.cgroups.freeze(&uid, &name, frozen).map_err(io::Error::other)
                 } else {
                     Ok(())

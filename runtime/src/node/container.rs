@@ -20,6 +20,8 @@ use images::files;
 
 /// How long a killed container may take to be reaped before its cgroup is killed as a whole.
 const KILL_WAIT: Duration = Duration::from_secs(10);
+/// How long a start waits for copies from or to the container, before it interrupts them.
+const COPY_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -69,8 +71,12 @@ impl Runtime {
         }
         match pod.container(&spec.name).map(|state| state.status) {
             Some(ContainerStatus::Running(_)) => return Err(StartError::Running),
-            Some(_) => discard(&self.inner, &pod, &spec.name, spec.keeps_files).await?,
-            None => {}
+            // A copy after a failed start leaves a directory without a record.
+            None if !pod.paths.container(&spec.name, 0).data.exists() => {}
+            _ => {
+                pod.copies.end(COPY_WAIT).await;
+                discard(&self.inner, &pod, &spec.name, spec.keeps_files).await?;
+            }
         }
         let (name, attempt, image) = (spec.name.clone(), spec.attempt, spec.image);
         let (image_name, status) = (spec.image_name.clone(), ContainerStatus::Creating);
@@ -82,6 +88,11 @@ impl Runtime {
             }
             Err(error) => Err(give_up(&self.inner, &pod, &spec, error).await),
         }
+    }
+
+    /// Describes the limits of a container that this node applies only in part.
+    pub fn unmet_limits(&self, spec: &ContainerSpec) -> Vec<String> {
+        self.inner.host.unmet_limits(&spec.resources)
     }
 
     pub async fn counters(&self, uid: &PodUid, name: &ContainerName) -> crate::cgroup::Counters {
@@ -168,7 +179,7 @@ impl Runtime {
         tokio::time::timeout(KILL_WAIT, ends(&pod, &left)).await.map_err(|_| StopError::Unkillable)
     }
 
-    /// Kills it if it runs and removes all but its logs. Idempotent.
+    /// Kills it if it runs, and removes all but its logs and the files that it keeps between attempts. Idempotent.
     pub async fn remove_container(&self, uid: &PodUid, name: &ContainerName) -> Result<(), StopError> {
         let Some(pod) = self.inner.find(uid) else { return Ok(()) };
         match self.stop_container(uid, name, Duration::ZERO).await {
@@ -176,7 +187,9 @@ impl Runtime {
             Err(error) => return Err(error),
         }
         let _changing = pod.changing.lock().await;
-        discard(&self.inner, &pod, name, false).await?;
+        let record = files::read_json::<Record>(&pod.paths.container(name, 0).record()).unwrap_or_default();
+        pod.copies.end(Duration::ZERO).await;
+        discard(&self.inner, &pod, name, record.is_some_and(|record| record.keeps_files)).await?;
         pod.remove(name);
         Ok(())
     }
@@ -210,22 +223,25 @@ async fn run(
 ) -> Result<Started, StartError> {
     let (inner_too, pod_spec, mut spec_too) = (Arc::clone(inner), pod.spec(), spec.clone());
     spec_too.security.drop_capabilities.extend((!pod_spec.has_net_raw).then(|| "NET_RAW".to_owned()));
+    spec_too.security.may_create_devices &= pod_spec.has_net_raw;
     let beside = spec.beside.as_ref().and_then(|name| pod.container(name));
     let beside = match beside.map(|state| state.status) {
         Some(ContainerStatus::Running(started)) => Some(started.pid),
         _ => None,
     };
-    let late = blocking(move || prepare::prepare(&inner_too, &pod_spec, &spec_too, beside)).await?;
+    let prepare::Prepared { late, devices } =
+        blocking(move || prepare::prepare(&inner_too, &pod_spec, &spec_too, beside)).await?;
     let shim = pod.shim().ok_or(StartError::NoSandbox)?;
     let paths = pod.paths.container(&spec.name, spec.attempt);
+    let (log_max_bytes, log_max_files) = inner.log_limits(spec);
     let create = Create {
         name: spec.name.clone(),
         attempt: spec.attempt,
         exit_file: paths.exit(),
         bundle: paths.bundle,
         log: pod.paths.log(&spec.name, spec.attempt),
-        log_max_bytes: inner.config.log_max_bytes,
-        log_max_files: inner.config.log_max_files,
+        log_max_bytes,
+        log_max_files,
         oom_file: inner.cgroups.oom_file(uid, &spec.name),
         limit_ms: inner.limit_ms(),
         shared_pid: pod.spec().shared_pid,
@@ -240,11 +256,14 @@ async fn run(
     };
     // The agent does this, not `skein oci`, because the pod's shim may be of an older release.
     if !spec.security.privileged {
-        inner.cgroups.restrict_devices(&inner.device_filter, uid, &spec.name).map_err(PrepareError::from)?;
+        inner
+            .cgroups
+            .restrict_devices(&inner.device_filter, uid, &spec.name, &devices)
+            .map_err(PrepareError::from)?;
     }
     blocking(move || late_mounts::attach(&late, pid)).await?;
     if spec.resources.memory_limit_bytes.is_some() {
-        inner.cgroups.forbid_swap(uid, &spec.name).map_err(PrepareError::from)?;
+        inner.cgroups.limit_swap(uid, &spec.name, spec.resources.swap_bytes).map_err(PrepareError::from)?;
     }
     if let Some(shares) = pod.spec().cpu_shares {
         inner.cgroups.weigh_pod(uid, shares).map_err(PrepareError::from)?;

@@ -112,7 +112,7 @@ impl Runtime {
     ) -> Result<LogReceiver, LogError> {
         let (_, last) = pod.containers.iter().find(|(name, _)| name == container).ok_or(LogError::NotKept)?;
         let attempt = last.checked_sub(options.previous.into()).ok_or(LogError::NoPrevious)?;
-        crate::logs::read(self.inner.paths.deleted_log(&pod.uid, container, attempt), options, || true)
+        crate::logs::read(vec![self.inner.paths.deleted_log(&pod.uid, container, attempt)], options, || true)
     }
 
     /// Erases the kept logs that have expired or are no longer wanted. Returns the number of pods.
@@ -141,7 +141,7 @@ pub(super) fn keep(inner: &Inner, state: PodState) {
 fn move_logs(inner: &Inner, PodState { spec, mut containers, .. }: PodState) -> io::Result<()> {
     let Some(namespace_uid) = spec.namespace_uid else { return Ok(()) };
     let paths = inner.paths.pod(&spec.uid);
-    let sizes = containers.iter().map(|container| trim(&paths.logs(&container.name)));
+    let sizes = containers.iter().map(|container| trim(&paths.logs(&container.name), container.attempt));
     let bytes = sizes.sum::<io::Result<u64>>()?;
     if bytes == 0 {
         return Ok(());
@@ -175,8 +175,10 @@ fn started_at(container: &ContainerState) -> Option<Timestamp> {
     }
 }
 
-/// Leaves the two newest files of each attempt, so that one pod does not displace all others. Returns their size.
-fn trim(directory: &Path) -> io::Result<u64> {
+/// Leaves the two newest files of the last two attempts, so that one pod does not displace all others. Returns their
+/// size.
+fn trim(directory: &Path, last: u32) -> io::Result<u64> {
+    crate::logs::prune(directory, last, None)?;
     let mut bytes = 0;
     for name in files::names(directory)? {
         match name.ends_with(".log") || name.ends_with(".log.1") {

@@ -1,4 +1,4 @@
-//! Lists the host's device nodes, which a privileged container gets copies of.
+//! Lists the host's device nodes that a container gets copies of: all for a privileged one, or those it was given.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -6,12 +6,44 @@ use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceType};
 
+use super::PrepareError;
+use crate::bundle::GrantedDevice;
+use crate::spec::Device;
+
 /// Names in /dev that a container has its own of.
 const OWN: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
 
-/// Symlinks are not followed. A device that cannot be read has just been removed, and is left out.
 pub(super) fn of_host() -> Vec<LinuxDevice> {
-    let (mut devices, mut directories) = (Vec::new(), vec![PathBuf::from("/dev")]);
+    below(Path::new("/dev"))
+}
+
+/// The devices at a source, which may be a symlink, with their paths in the container.
+pub(super) fn granted(wanted: &Device) -> Result<Vec<GrantedDevice>, PrepareError> {
+    let missing = |what| PrepareError::Device { path: wanted.source.clone(), what };
+    let file = fs::metadata(&wanted.source)
+        .map_err(|_| missing("it does not exist on this node; check that its driver is loaded"))?;
+    let found = if file.is_dir() {
+        below(&wanted.source)
+    } else {
+        Vec::from_iter(device(wanted.source.clone(), &file))
+    };
+    if found.is_empty() {
+        return Err(missing(
+            "it is neither a device nor a directory with devices; mount files with --volume",
+        ));
+    }
+    let grant = |mut device: LinuxDevice| {
+        let source = device.path().clone();
+        let rest = source.strip_prefix(&wanted.source).into_iter().flatten();
+        device.set_path(Path::new(&wanted.target).iter().chain(rest).collect());
+        GrantedDevice { device, source, permissions: wanted.permissions.clone() }
+    };
+    Ok(found.into_iter().map(grant).collect())
+}
+
+/// Symlinks are not followed. A device that cannot be read has just been removed, and is left out.
+fn below(top: &Path) -> Vec<LinuxDevice> {
+    let (mut devices, mut directories) = (Vec::new(), vec![top.to_owned()]);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (Ok(name), Ok(file)) = (entry.file_name().into_string(), entry.metadata()) else { continue };

@@ -12,10 +12,12 @@ use tokio::sync::oneshot;
 
 use super::client::{Shim, ShimError};
 use super::container::run_code;
+use super::prepare::Record;
 use super::terminal::Terminal;
 use super::{Inner, Runtime, blocking};
 use crate::bundle::{self, BundleError};
 use crate::ids::{ContainerName, PodUid};
+use crate::paths::ContainerPaths;
 use crate::shim::protocol::{Call, Refusal};
 use crate::spec::ExecSpec;
 use crate::state::ContainerStatus;
@@ -27,6 +29,8 @@ pub enum ExecError {
     Unknown,
     #[error("the container is not running")]
     NotRunning,
+    #[error("the container is paused: resume it with 'skein unpause'")]
+    Paused,
     #[error(transparent)]
     Spec(#[from] BundleError),
     /// 127: not found; 126: not executable.
@@ -86,15 +90,18 @@ impl Inner {
         if !matches!(state.status, ContainerStatus::Running(_)) {
             return Err(ExecError::NotRunning);
         }
+        if pod.is_paused(name) {
+            return Err(ExecError::Paused);
+        }
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;
-        let bundle = pod.paths.container(name, state.attempt).bundle;
+        let paths = pod.paths.container(name, state.attempt);
         let tty = exec.tty;
         let (session, code) = shim.session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
-        let process = bundle.join(format!("exec-{session}.json"));
+        let process = paths.bundle.join(format!("exec-{session}.json"));
         let (wants_input, write_to) = (exec.stdin, process.clone());
         let (ours, theirs) = open_pipes(wants_input && !tty)?;
-        blocking(move || write_process(&bundle.join("config.json"), &write_to, &exec)).await?;
+        blocking(move || write_process(&paths, &write_to, &exec)).await?;
         let limit_ms = self.limit_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty };
         let asked = shim.call_with(call, &theirs).await;
@@ -153,13 +160,23 @@ impl Drop for ExecEnd {
     }
 }
 
-fn write_process(config: &Path, destination: &Path, exec: &ExecSpec) -> Result<(), ExecError> {
-    let config: Spec = files::read_json(config)?.ok_or(ExecError::Unknown)?;
+pub(super) fn write_process(
+    paths: &ContainerPaths,
+    destination: &Path,
+    exec: &ExecSpec,
+) -> Result<(), ExecError> {
+    let config: Spec = files::read_json(&paths.bundle.join("config.json"))?.ok_or(ExecError::Unknown)?;
     let (Some(mut process), Some(root)) = (config.process().clone(), config.root()) else {
         return Err(ExecError::Unknown);
     };
     if let Some(user) = &exec.user {
-        bundle::exec_as(&mut process, &std::fs::File::open(root.path())?.into(), user)?;
+        let groups = files::read_json::<Record>(&paths.record())?.map(|record| record.added_groups);
+        bundle::exec_as(
+            &mut process,
+            &std::fs::File::open(root.path())?.into(),
+            user,
+            groups.unwrap_or_default(),
+        )?;
     }
     Ok(files::write_json(destination, &bundle::exec_process(process, exec)?)?)
 }

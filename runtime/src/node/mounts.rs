@@ -151,7 +151,7 @@ fn delete_mount_point(point: &Path) -> io::Result<()> {
     if name.is_dir() { files::remove_tree(name) } else { files::remove_file(name) }
 }
 
-fn make_private(point: &Path) -> io::Result<()> {
+pub(super) fn make_private(point: &Path) -> io::Result<()> {
     Ok(mount(None::<&str>, point, None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?)
 }
 

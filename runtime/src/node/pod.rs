@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 use super::client::Shim;
+use super::file_system::Copies;
 use crate::ids::ContainerName;
 use crate::paths::PodPaths;
 use crate::spec::PodSpec;
@@ -16,6 +17,7 @@ pub(crate) struct Pod {
     pub paths: PodPaths,
     /// Held during create, start and remove, never while waiting for a container's end.
     pub changing: tokio::sync::Mutex<()>,
+    pub copies: Copies,
     known: Mutex<Known>,
     /// Counts changes, for those who wait for one.
     version: watch::Sender<u64>,
@@ -32,7 +34,13 @@ impl Pod {
     pub fn new(spec: PodSpec, paths: PodPaths) -> Self {
         let known = Known { spec, shim: None, released: false, containers: BTreeMap::new() };
         let changing = tokio::sync::Mutex::default();
-        Self { paths, changing, known: Mutex::new(known), version: watch::Sender::new(0) }
+        Self {
+            paths,
+            changing,
+            copies: Copies::default(),
+            known: Mutex::new(known),
+            version: watch::Sender::new(0),
+        }
     }
 
     pub fn state(&self) -> PodState {
@@ -48,6 +56,10 @@ impl Pod {
 
     pub fn spec(&self) -> PodSpec {
         self.known().spec.clone()
+    }
+
+    pub fn set_spec(&self, spec: PodSpec) {
+        self.known().spec = spec;
     }
 
     pub fn container(&self, name: &ContainerName) -> Option<ContainerState> {

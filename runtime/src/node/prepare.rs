@@ -4,7 +4,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::LinuxNamespaceType;
 use nix::fcntl::OFlag;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::volumes::{self, VolumeError};
 use super::{Inner, devices, mounts, namespaces};
-use crate::bundle::{self, BindMount, BundleError, BundleInput, LateMounts};
+use crate::bundle::{self, BindMount, BundleError, BundleInput, GrantedDevice, LateMounts, Origin};
 use crate::cgroup::CgroupError;
 use crate::ids::ContainerName;
 use crate::paths::{ContainerPaths, PodPaths};
@@ -39,6 +39,8 @@ pub enum PrepareError {
         "cannot mount the volume at {target}: the volume at /dev has no such path; create it on the node, or choose another mount path"
     )]
     NoMountPoint { target: String },
+    #[error("cannot add the device {path}: {what}")]
+    Device { path: PathBuf, what: &'static str },
     #[error("invalid image: /{name} must be a directory, not a symlink or file")]
     UnsafeRoot { name: &'static str },
     #[error("cannot create the working directory {path:?} in the image: {source}")]
@@ -56,15 +58,25 @@ pub(super) struct Record {
     /// The mount paths of its volumes.
     #[serde(default)]
     pub mounts: Vec<String>,
+    #[serde(default)]
+    pub added_groups: Vec<String>,
+    #[serde(default)]
+    pub keeps_files: bool,
 }
 
-/// `beside` is the process whose PID namespace is joined. Returns the mounts that the OCI runtime cannot make.
+/// What the agent still has to do after the OCI runtime has created the container.
+pub(super) struct Prepared {
+    pub late: LateMounts,
+    pub devices: Vec<GrantedDevice>,
+}
+
+/// `beside` is the process whose PID namespace is joined.
 pub(super) fn prepare(
     inner: &Inner,
     pod: &PodSpec,
     spec: &ContainerSpec,
     beside: Option<i32>,
-) -> Result<LateMounts, PrepareError> {
+) -> Result<Prepared, PrepareError> {
     let pod_paths = inner.paths.pod(&pod.uid);
     let paths = pod_paths.container(&spec.name, spec.attempt);
     let (layers, image) = inner.images.unpacked(&spec.image)?;
@@ -72,10 +84,16 @@ pub(super) fn prepare(
     make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let (image_name, attempt) = (spec.image_name.clone(), spec.attempt);
-    let mounts =
-        spec.mounts.iter().map(|mount| mount.target.clone()).chain(spec.message_path.clone()).collect();
-    let record = Record { attempt, image: spec.image, image_name, stop_signal, mounts };
+    let targets =
+        spec.mounts.iter().map(|mount| &mount.target).chain(spec.devices.iter().map(|one| &one.target));
+    let mounts = targets.chain(&spec.message_path).cloned().collect();
+    let (added_groups, keeps_files) = (spec.security.added_groups.clone(), spec.keeps_files);
+    let record =
+        Record { attempt, image: spec.image, image_name, stop_signal, mounts, added_groups, keeps_files };
     files::write_json(&paths.record(), &record).map_err(at("record the container"))?;
+    let (logs, (size, count)) = (pod_paths.logs(&spec.name), inner.log_limits(spec));
+    let budget = spec.keeps_files.then(|| size.saturating_mul(count.into()));
+    crate::logs::prune(&logs, attempt, budget).map_err(at("remove the container's old logs"))?;
     let root = mount_root(&layers, &paths, spec, &image)?;
     let mut binds = pod_binds(&pod_paths, spec);
     if let Some(target) = spec.message_path.clone() {
@@ -83,14 +101,16 @@ pub(super) fn prepare(
         binds.push(BindMount::implicit(paths.message(), target));
     }
     binds.extend(volumes::resolve(&pod_paths, &paths, spec)?);
-    for bind in binds.iter().filter(|bind| is_new && spec.filled.contains(&bind.target)) {
-        images::fill_volume(&root, Path::new(&bind.target), &bind.source)
-            .map_err(at("copy the image's files into a new volume"))?;
+    if is_new {
+        fill_volumes(&root, spec, &binds)?;
     }
+    let granted = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
+    binds.extend(granted.iter().filter_map(device_bind));
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
-    let processes = match beside {
+    let joined = namespaces::joined_process(inner, pod).map_err(at("join the PID namespace"))?;
+    let processes = match joined.or(beside) {
         _ if pod.host_pid => None,
         _ if pod.shared_pid => Some(pod_paths.shared_pid()),
         pid => pid.map(|pid| format!("/proc/{pid}/ns/pid").into()),
@@ -109,17 +129,41 @@ pub(super) fn prepare(
         host_pid: pod.host_pid,
         binds: &binds,
         devices: &if privileged { devices::of_host() } else { Vec::new() },
+        granted: &granted,
         v1_cgroups: &inner.cgroups.v1_directories(&pod.uid, &spec.name, privileged),
     };
     let config = bundle::config(&input)?;
     files::write_json(&paths.bundle.join("config.json"), &config).map_err(at("write the bundle"))?;
-    Ok(bundle::late_mounts(&input)?)
+    Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted })
+}
+
+fn fill_volumes(root: &OwnedFd, spec: &ContainerSpec, binds: &[BindMount]) -> Result<(), PrepareError> {
+    let mut filled = binds.iter().filter(|bind| spec.filled.contains(&bind.target));
+    filled
+        .try_for_each(|bind| images::fill_volume(root, Path::new(&bind.target), &bind.source))
+        .map_err(at("copy the image's files into a new volume"))
+}
+
+/// Device nodes work only in the container's /dev, so a device elsewhere is a bind mount.
+fn device_bind(granted: &GrantedDevice) -> Option<BindMount> {
+    let path = granted.device.path();
+    let is_in_dev =
+        path.starts_with("/dev") && path.components().all(|part| part != std::path::Component::ParentDir);
+    let bind = BindMount::implicit(granted.source.clone(), path.to_string_lossy().into());
+    (!is_in_dev).then_some(BindMount { origin: Origin::HostPath, ..bind })
+}
+
+/// The latest attempt that has a directory.
+pub(super) fn last_attempt(container: &ContainerPaths) -> io::Result<Option<u32>> {
+    Ok(files::names(&container.data)?.into_iter().filter_map(|name| name.parse().ok()).max())
 }
 
 /// Preserves the files that the container has written. The latest attempt has all of them.
 fn set_aside(container: &ContainerPaths) -> io::Result<()> {
-    let attempts = files::names(&container.data)?.into_iter().filter_map(|name| name.parse::<u32>().ok());
-    let Some(last) = attempts.max() else { return Ok(()) };
+    let Some(last) = last_attempt(container)? else { return Ok(()) };
+    if container.record().exists() {
+        fs::rename(container.record(), container.kept_record())?;
+    }
     let written = container.data.join(last.to_string()).join("upper");
     if written.is_dir() {
         files::remove_tree(&container.kept())?;
@@ -128,11 +172,15 @@ fn set_aside(container: &ContainerPaths) -> io::Result<()> {
     Ok(())
 }
 
-fn at(action: &'static str) -> impl FnOnce(io::Error) -> PrepareError {
+pub(super) fn at(action: &'static str) -> impl FnOnce(io::Error) -> PrepareError {
     move |source| PrepareError::Io { action, source }
 }
 
-fn make_directories(pod: &PodPaths, paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
+pub(super) fn make_directories(
+    pod: &PodPaths,
+    paths: &ContainerPaths,
+    spec: &ContainerSpec,
+) -> io::Result<()> {
     for directory in [&paths.attempt, &paths.bundle, &pod.logs(&spec.name)] {
         files::private_dir(directory)?;
     }
@@ -142,19 +190,12 @@ fn make_directories(pod: &PodPaths, paths: &ContainerPaths, spec: &ContainerSpec
     for directory in [paths.upper(), paths.work(), paths.rootfs()] {
         files::open_dir(&directory)?;
     }
-    // The logs of this attempt and the one before are kept.
-    for name in files::names(&pod.logs(&spec.name))? {
-        let attempt = name.split('.').next().and_then(|number| number.parse::<u32>().ok());
-        if attempt.is_some_and(|attempt| attempt + 1 < spec.attempt) {
-            files::remove_file(&pod.logs(&spec.name).join(name))?;
-        }
-    }
     Ok(())
 }
 
 /// Mounts the root, and ensures that the runtime's path-based operations in it cannot be redirected outside.
-fn mount_root(
-    layers: &[std::path::PathBuf],
+pub(super) fn mount_root(
+    layers: &[PathBuf],
     paths: &ContainerPaths,
     spec: &ContainerSpec,
     image: &ImageConfig,
@@ -185,7 +226,7 @@ fn mount_root(
 }
 
 /// The pod's own files and shared memory, unless the container mounts something there itself.
-fn pod_binds(pod: &PodPaths, spec: &ContainerSpec) -> Vec<BindMount> {
+pub(super) fn pod_binds(pod: &PodPaths, spec: &ContainerSpec) -> Vec<BindMount> {
     let etc = ["hosts", "hostname", "resolv.conf"].map(|file| (pod.etc(file), format!("/etc/{file}")));
     let all = etc.into_iter().chain([(pod.shm(), "/dev/shm".to_owned())]);
     let wanted = all.filter(|(_, target)| !spec.mounts.iter().any(|mount| mount.target == *target));

@@ -231,7 +231,7 @@ fn set_access(path: &Path, options: &TmpfsOptions) -> io::Result<()> {
     options.mode.map_or(Ok(()), |mode| fs::set_permissions(path, Permissions::from_mode(mode)))
 }
 
-fn is_mount_point(path: &Path) -> io::Result<bool> {
+pub(super) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let parent = path.parent().map(fs::metadata).transpose()?;
     let here = fs::metadata(path)?;
     Ok(parent.is_some_and(|parent| parent.dev() != here.dev()))
@@ -255,6 +255,8 @@ fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Result<()> {
         opened => opened?,
     };
     let is_directory = fs::metadata(format!("/proc/self/fd/{}", raw(&opened)))?.is_dir();
+    // A copy resolves the mounts of an attempt again.
+    mounts::unmount(pin)?;
     if is_directory {
         files::private_dir(pin)?;
     } else {

@@ -90,7 +90,13 @@ impl Executor for OurExecutor {
         let Err(error) = nix::unistd::execv(&program, &strings);
         // Too late for an error of `create`: it belongs into the container's own log.
         let name = program.to_string_lossy();
-        eprintln!("skein: {name:?} {NOT_EXECUTABLE_TEXT}: {error}");
+        let hint = match error {
+            nix::errno::Errno::EPERM => {
+                "; its file capabilities exceed the container's: grant them with --cap-add, such as --cap-add NET_RAW for ping"
+            }
+            _ => "",
+        };
+        eprintln!("skein: {name:?} {NOT_EXECUTABLE_TEXT}: {error}{hint}");
         let code = if error == nix::errno::Errno::ENOENT { super::NOT_FOUND } else { super::NOT_EXECUTABLE };
         std::process::exit(i32::from(code))
     }

@@ -45,14 +45,23 @@ impl LogFile {
     pub fn open(path: &Path, max_bytes: u64, max_files: u32) -> io::Result<Self> {
         let file = open(path)?;
         let size = file.metadata()?.len();
-        Ok(Self { path: path.to_owned(), file, size, max_bytes, max_files: max_files.max(2) })
+        Ok(Self { path: path.to_owned(), file, size, max_bytes, max_files: max_files.max(1) })
     }
 
     /// Whole lines only, so that a file never ends in the middle of one.
-    pub fn append(&mut self, lines: &[u8]) {
-        if lines.is_empty() {
-            return;
+    pub fn append(&mut self, mut lines: &[u8]) {
+        while !lines.is_empty() {
+            // As many lines as a file can hold, but at least one.
+            let most = usize::try_from(self.max_bytes).unwrap_or(usize::MAX).min(lines.len());
+            let is_end = |byte: &u8| *byte == b'\n';
+            let end = lines[..most].iter().rposition(is_end).or_else(|| lines.iter().position(is_end));
+            let (part, rest) = lines.split_at(end.map_or(lines.len(), |end| end + 1));
+            self.write(part);
+            lines = rest;
         }
+    }
+
+    fn write(&mut self, lines: &[u8]) {
         if self.size > 0 && self.size + lines.len() as u64 > self.max_bytes {
             // Without room for a new file the old one goes on growing: better than losing lines.
             let _ = self.rotate();
@@ -70,7 +79,10 @@ impl LogFile {
                 _ => {}
             }
         }
-        fs::rename(&self.path, numbered(&self.path, 1))?;
+        match self.max_files {
+            1 => images::files::remove_file(&self.path)?,
+            _ => fs::rename(&self.path, numbered(&self.path, 1))?,
+        }
         self.file = open(&self.path)?;
         self.size = 0;
         Ok(())

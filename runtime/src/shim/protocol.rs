@@ -23,6 +23,9 @@ pub(crate) const MESSAGE_MAX: usize = 32 << 10;
 /// Standard input, output and error of an exec.
 const DESCRIPTORS: usize = 3;
 
+/// The session of processes that keep running when the agent disconnects. Shims before 0.2.0 kill them too.
+pub(crate) const DETACHED_SESSION: u64 = u64::MAX;
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub id: u64,

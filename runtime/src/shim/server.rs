@@ -207,7 +207,9 @@ impl Server {
     /// Handles an agent's disconnect, after which nobody reads the output of its exec processes.
     fn hang_up(&mut self, connection: u64) {
         self.connections.remove(&connection);
-        for (pid, _) in self.sessions.iter().filter(|(_, session)| session.connection == connection) {
+        for (pid, _) in self.sessions.iter().filter(|(_, session)| {
+            session.connection == connection && session.session != protocol::DETACHED_SESSION
+        }) {
             let _ = kill(*pid, Signal::SIGKILL);
         }
     }

@@ -53,6 +53,18 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
     let (log, _) = host.output("p1", confined, &script).await;
     assert!(log.matches("Operation not permitted").count() == 4 && log.ends_with("\n3\n4\n"), "{log}");
     assert!(!log.contains("mknod"), "{log}");
+    for (pod, permissions, expected) in
+        [("p3", "r", "secret"), ("p4", "w", "written"), ("p5", "rwm", "secretwritten")]
+    {
+        let device = runtime::spec::Device {
+            source: dev.join("sub"),
+            target: "/dev/given".into(),
+            permissions: permissions.into(),
+        };
+        let script = "exec 2> /dev/null; head -c 6 /dev/given/disk; (: >> /dev/given/disk) && printf written";
+        let (log, _) = host.output(pod, |spec| spec.devices = vec![device], script).await;
+        assert_eq!(log.trim_end(), expected, "{permissions}");
+    }
     let empty = host.tmpfs("empty");
     let privileged = |spec: &mut ContainerSpec| {
         (spec.mounts, spec.security.privileged) = (mounts.clone(), true);

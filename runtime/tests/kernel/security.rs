@@ -142,6 +142,8 @@ fn ping_works_unless_net_raw_is_dropped() {
                 let output = host.exec(&uid, "main", |exec| exec.user = Some(user.into()), &script).await;
                 assert_eq!(output.contains(" 0% packet loss"), !is_dropped, "{user} {program}: {output}");
             }
+            let output = host.exec(&uid, "main", |exec| exec.args = vec!["iputils-ping".into()], "").await;
+            assert_eq!(output.contains("--cap-add NET_RAW"), is_dropped, "{output}");
         }
     });
 }

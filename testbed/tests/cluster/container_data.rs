@@ -99,7 +99,7 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
     world.host(2).start_agent().unwrap();
     sh.until("skein exec stays cat /data/runs", "1\n1\n1\n1");
     world.until("its node is ready", || sh.attempt("skein start old").is_ok());
-    sh.until("skein logs old", "1\n1");
+    sh.until("skein logs old", "1\n1\n1");
 
     sh.run("skein rm -f once stays moves old");
     assert!(sh.run("skein image prune -f").contains(&format!("Deleted: {first}")));

@@ -401,6 +401,30 @@ fn from_ab0409d_kubeconfigs_work_until_revoked() {
 }
 
 #[test]
+fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
+    let world = &released(SECOND);
+    let sh = |line: &str| world.run(0, &["sh", "-ec", &format!("cd /srv; {line}")]);
+    let run = "skein run -d --name old -v data:/data small:1 sh -c 'echo out; echo err >&2; sleep 1000'";
+    world.run(2, &["sh", "-ec", &format!("{run}; skein run --name ended -v data:/data small:1 touch /own")]);
+    upgrade(world, 0, false);
+    assert_eq!(
+        sh("echo one > f; skein cp f old:/data; skein cp old:/data/f g; cat g; skein logs old | sort"),
+        "one\nerr\nout\n"
+    );
+    assert!(world.fails(0, &["skein", "logs", "--split-streams", "old"]).contains("upgraded"));
+    assert!(world.fails(0, &["skein", "cp", "old:/data/f", "-"]).contains("upgraded"));
+    (1..HOSTS).for_each(|index| upgrade(world, index, false));
+    let newest = raft_store::Supported::OURS.newest.0;
+    world.until("the cluster version is raised", || world.status(0).unwrap()["version"]["cluster"] == newest);
+    assert_eq!(
+        sh("skein cp ended:/own .; for c in old ended; do skein cp $c:/data/f - | tar xO; done"),
+        "one\none\n"
+    );
+    sh("skein restart -t 0 old");
+    world.until("both runs are logged", || sh("skein logs --split-streams old") == "out\nout\n");
+}
+
+#[test]
 fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
     let world = released(SECOND);
     for name in ["by-kubectl", "by-skein"] {

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::containers::process::Process;
 use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, ReclaimPolicy, VolumeMount};
 use api::{Object, containers, keys};
 use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
@@ -55,6 +56,12 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
     let (view, mut located) = (objects.store.view(), pod.clone());
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
+        // A container can create device nodes in its volumes.
+        if Process::of(pod)
+            .is_ok_and(|process| process.devices.iter().any(|device| device.volume == volume.name()))
+        {
+            return Err(format!("the device {} is not a hostPath volume", volume.name()));
+        }
         let found = found(&view, pod.namespace(), &claim)?;
         let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
         if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {

@@ -110,7 +110,9 @@ impl Channels {
             ExecFrame::Stderr(bytes) => (Channel::Stderr, bytes),
             ExecFrame::Exit(code) => (Channel::Error, self.exit(code)),
             ExecFrame::Failed(why) => (Channel::Error, self.failed(why)),
-            ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } => return None,
+            ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {
+                return None;
+            }
         };
         let (stream, _) = self.streams.iter().find(|(_, open)| **open == channel)?;
         Some((*stream, bytes.into()))

@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::ports::{self, Connection};
 use super::sessions::{self, Session};
-use super::{find, place};
+use super::{files, find, logs, place};
 use crate::clock::spawn;
-use crate::mesh::wire::{self, ExecFrame, SessionMode};
+use crate::mesh::wire::{self, ExecFrame, FileAction, SessionMode};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::path::Query;
 use crate::server::pod_streams::PodAccess;
@@ -37,6 +37,7 @@ pub(crate) async fn exec(
     let env = query.all("env").filter_map(|line| line.split_once('='));
     let env: Vec<(String, String)> = env.map(|(name, value)| (name.into(), value.into())).collect();
     let mode = match ["workdir", "user"].map(|name| query.get(name).map(String::from)) {
+        [cwd, user] if query.is_true("detach") => SessionMode::ExecDetached { args, env, cwd, user },
         [None, None] if env.is_empty() => SessionMode::Exec { args, stdin, tty },
         [cwd, user] => SessionMode::ExecWith { args, stdin, tty, env, cwd, user },
     };
@@ -59,6 +60,47 @@ pub(crate) async fn attach(
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
     let session =
         sessions::begin(access, place, SessionMode::Attach { stdin: query.is_true("stdin") }).await?;
+    Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
+}
+
+/// `POST /skein/v1/logs/NS/POD`, with frames as for exec. It takes the parameters of a pod's log, and `untilTime`.
+pub(crate) async fn log(
+    access: &PodAccess,
+    namespace: &str,
+    name: &str,
+    request: Request<Incoming>,
+) -> Reply {
+    let query = Query::parse(request.uri().query());
+    let until = query.get("untilTime").map(str::parse).transpose();
+    let until =
+        until.map_err(|_| ApiError::BadRequest("untilTime must be a time in RFC 3339 format".into()))?;
+    let session =
+        logs::begin(access, namespace, name, query.get("container"), logs::selection(&query)?, until).await?;
+    Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
+}
+
+/// `POST /skein/v1/copy/NS/POD?path=&action=`, with frames as for exec. The action is `stat`, `read` with a `name`,
+/// or `write` with an optional `keepOwners`.
+pub(crate) async fn copy(
+    access: &PodAccess,
+    namespace: &str,
+    name: &str,
+    request: Request<Incoming>,
+) -> Reply {
+    let query = Query::parse(request.uri().query());
+    let (path, action) = match (query.get("path"), query.get("action"), query.get("name")) {
+        (Some(path), Some("stat"), _) => (path, FileAction::Stat),
+        (Some(path), Some("read"), Some(name)) => (path, FileAction::Read { name: name.into() }),
+        (Some(path), Some("write"), _) => {
+            (path, FileAction::Write { keeps_owners: query.is_true("keepOwners"), allows_tmpfs: true })
+        }
+        _ => {
+            return Err(ApiError::BadRequest(
+                "a copy needs a path and an action: stat, write, or read with a name".into(),
+            ));
+        }
+    };
+    let session = files::begin(access, namespace, name, query.get("container"), path, action).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
 

@@ -1,5 +1,6 @@
 //! Serves container logs, selecting the requested lines.
 
+use api::containers;
 use api::errors::ApiError;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -9,13 +10,15 @@ use hyper::header::UPGRADE;
 use quinn::SendStream;
 use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
-use runtime::{LogError, LogOptions, LogReceiver};
+use runtime::{LogError, LogOptions, LogReceiver, LogStream};
+use tokio::sync::mpsc;
 
 use super::client::{Client, Negotiated};
-use super::{Place, check, node_of, place};
+use super::sessions::{self, Session};
+use super::{Place, check, choose, find, node_of, place};
 use crate::clock::spawn;
 use crate::mesh::Class;
-use crate::mesh::wire::{self, LogSelection, Response};
+use crate::mesh::wire::{self, ExecFrame, LogRequest, LogSelection, Response, SessionMode};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
@@ -67,21 +70,95 @@ fn within(left: &mut u64, mut chunk: Bytes) -> Bytes {
     chunk
 }
 
-/// Streams a log from the node that has it.
-pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, query: &Query) -> Reply {
-    let cluster = &access.cluster;
+/// The lines that the parameters of a pod's log select.
+pub(super) fn selection(query: &Query) -> Result<LogSelection, ApiError> {
     let since = query.number("sinceSeconds")?.map(|seconds| {
         let back = crate::clock::wall().as_second() - i64::try_from(seconds).unwrap_or(i64::MAX / 2);
         jiff::Timestamp::from_second(back).map(|time| time.to_string()).unwrap_or_default()
     });
-    let mode = LogSelection {
+    Ok(LogSelection {
         follow: query.is_true("follow"),
         previous: query.is_true("previous"),
         timestamps: query.is_true("timestamps"),
         tail: query.number("tailLines")?,
         since: since.or_else(|| query.get("sinceTime").map(String::from)),
         limit_bytes: query.number("limitBytes")?,
-    };
+    })
+}
+
+/// Starts a log with separate streams, for any HTTP front end; see [`LogRequest`] for the frames. The log of a
+/// Docker-style container covers all its runs. Fails with `NoSuchPath` if the pod's node cannot do this yet.
+pub(crate) async fn begin(
+    access: &PodAccess,
+    namespace: &str,
+    name: &str,
+    container: Option<&str>,
+    selection: LogSelection,
+    until: Option<jiff::Timestamp>,
+) -> Result<Session, ApiError> {
+    let (pod, place) = find(&access.objects, namespace, name).await?;
+    if !sessions::has_container_modes(access, &place) {
+        return Err(ApiError::NoSuchPath);
+    }
+    let all_runs = containers::is(&pod, containers::CONTAINER) && !selection.previous;
+    let request = LogRequest { selection, until: until.map(|time| time.to_string()), all_runs };
+    sessions::begin(access, Place { container: choose(&pod, container)?, ..place }, SessionMode::Log(request))
+        .await
+}
+
+/// The open log of a container on this node.
+pub(super) struct Lines {
+    lines: LogReceiver,
+    timestamps: bool,
+}
+
+impl Lines {
+    pub fn open(
+        runtime: &Runtime,
+        uid: &PodUid,
+        name: &ContainerName,
+        request: LogRequest,
+    ) -> Result<Lines, String> {
+        let LogRequest { selection, until, all_runs } = request;
+        let options =
+            LogOptions { until: time(until.as_deref()), all_attempts: all_runs, ..options(&selection) };
+        let lines = runtime.logs(uid, name, options);
+        let lines = lines.map_err(|error| format!("cannot read the log of container \"{name}\": {error}"))?;
+        Ok(Lines { lines, timestamps: selection.timestamps })
+    }
+
+    /// Consecutive lines of one stream share a frame.
+    pub async fn send(mut self, output: mpsc::Sender<ExecFrame>) {
+        let sending = async {
+            let mut next = self.lines.recv().await;
+            while let Some(first) = next {
+                let mut bytes = first.render(self.timestamps);
+                next = self.lines.try_recv().ok();
+                while let Some(line) =
+                    next.take_if(|line| line.stream == first.stream && bytes.len() < 32 << 10)
+                {
+                    bytes.extend(line.render(self.timestamps));
+                    next = self.lines.try_recv().ok();
+                }
+                let frame =
+                    if first.stream == LogStream::Stderr { ExecFrame::Stderr } else { ExecFrame::Stdout };
+                let _ = output.send(frame(bytes)).await;
+                if next.is_none() {
+                    next = self.lines.recv().await;
+                }
+            }
+            let _ = output.send(ExecFrame::Exit(0)).await;
+        };
+        tokio::select! {
+            () = sending => {}
+            () = output.closed() => {}
+        }
+    }
+}
+
+/// Streams a log from the node that has it.
+pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, query: &Query) -> Reply {
+    let (cluster, mode) = (&access.cluster, selection(query)?);
     let (sender, body) = http::chunks(16);
     let mut left = mode.limit_bytes.unwrap_or(u64::MAX);
     if place.node == cluster.name() {
@@ -125,6 +202,24 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
     Ok(http::stream("text/plain; charset=utf-8", body.boxed()))
 }
 
+fn time(text: Option<&str>) -> Option<runtime::clock::Timestamp> {
+    let nanos = text?.parse::<jiff::Timestamp>().ok()?.as_nanosecond();
+    let limit = if nanos < 0 { i64::MIN } else { i64::MAX };
+    Some(runtime::clock::Timestamp::from_nanos(i64::try_from(nanos).unwrap_or(limit)))
+}
+
+fn options(mode: &LogSelection) -> LogOptions {
+    LogOptions {
+        follow: mode.follow,
+        tail: mode.tail.and_then(|tail| usize::try_from(tail).ok()),
+        since: time(mode.since.as_deref()),
+        previous: mode.previous,
+        timestamps: mode.timestamps,
+        limit_bytes: mode.limit_bytes,
+        ..LogOptions::default()
+    }
+}
+
 fn open_log(
     runtime: &Runtime,
     source: Source,
@@ -134,17 +229,7 @@ fn open_log(
 ) -> Result<LogReceiver, String> {
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container_id = ContainerName::new(container).map_err(|error| error.to_string())?;
-    let since = mode.since.as_deref().and_then(|text| text.parse::<jiff::Timestamp>().ok());
-    let options = LogOptions {
-        follow: mode.follow,
-        tail: mode.tail.and_then(|tail| usize::try_from(tail).ok()),
-        since: since
-            .and_then(|time| i64::try_from(time.as_nanosecond()).ok())
-            .map(runtime::clock::Timestamp::from_nanos),
-        previous: mode.previous,
-        timestamps: mode.timestamps,
-        limit_bytes: mode.limit_bytes,
-    };
+    let options = options(mode);
     let opened = match source {
         Source::Live => runtime.logs(&uid, &container_id, options),
         Source::Deleted { namespace_uid, name } => {

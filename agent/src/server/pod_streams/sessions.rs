@@ -1,4 +1,4 @@
-//! Exec and attach sessions between a process in a container and a client on any node.
+//! Sessions (exec, attach, logs and copies) between a container and a client on any node.
 //!
 //! Independent of the client's protocol: both directions use [`ExecFrame`]s.
 
@@ -8,7 +8,6 @@ use std::time::Duration;
 use api::errors::ApiError;
 use quinn::{RecvStream, SendStream};
 use raft_store::version;
-use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
 use runtime::spec::ExecSpec;
 use runtime::{Attached, ExecError, ExecSession, Terminal};
@@ -16,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, watch};
 
+use super::files::Transfer;
+use super::logs::Lines;
 use super::{Place, check, node_of};
 use crate::clock::spawn;
 use crate::mesh::Class;
@@ -36,9 +37,9 @@ pub(crate) struct Session {
 }
 
 /// The far ends of a client's session.
-struct Far {
-    input: mpsc::Receiver<ExecFrame>,
-    output: mpsc::Sender<ExecFrame>,
+pub(super) struct Far {
+    pub input: mpsc::Receiver<ExecFrame>,
+    pub output: mpsc::Sender<ExecFrame>,
 }
 
 fn session() -> (Session, Far) {
@@ -47,22 +48,28 @@ fn session() -> (Session, Far) {
     (Session { input: to_process, output: from_process }, Far { input: from_client, output: to_client })
 }
 
+/// Whether the pod's node can be asked for [`SessionMode::Log`] and [`SessionMode::Files`].
+pub(super) fn has_container_modes(access: &PodAccess, place: &Place) -> bool {
+    place.node == access.cluster.name() || access.cluster.store.view().version() >= version::CONTAINERS
+}
+
 /// Starts the requested session on the container's node.
 pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -> Result<Session, ApiError> {
     let cluster = &access.cluster;
     let (session, far) = session();
     if place.node == cluster.name() {
         let started =
-            start(&access.runtime, &place.uid, &place.container, mode).await.map_err(ApiError::BadRequest)?;
+            start(access, &place.uid, &place.container, mode).await.map_err(ApiError::BadRequest)?;
         spawn(started.run(far));
         return Ok(session);
     }
     let member = node_of(&cluster.roster, &place)?;
     let Place { uid, container, node } = place;
+    let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
+    let needed = if is_detached { version::CONTAINERS } else { version::SESSIONS };
+    let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
     let wanted = match mode {
-        mode if cluster.store.view().version() >= version::SESSIONS => {
-            wire::Request::Session { uid, container, mode }
-        }
+        mode if cluster.store.view().version() >= needed => wire::Request::Session { uid, container, mode },
         SessionMode::Exec { args, stdin, tty: false } => wire::Request::Exec { uid, container, args, stdin },
         _ => {
             return Err(ApiError::Unavailable(format!(
@@ -70,9 +77,16 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
             )));
         }
     };
-    let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
-    let (send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
-    check(&mut receive).await?;
+    let mut tries_left = u8::from(may_repeat);
+    let (send, receive) = loop {
+        let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
+        let (send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
+        match check(&mut receive).await {
+            // The connection may have led to an agent that has since restarted.
+            Err(ApiError::Unavailable(_)) if tries_left > 0 => tries_left -= 1,
+            checked => break checked.map(|()| (send, receive))?,
+        }
+    };
     spawn(relay(send, receive, far));
     Ok(session)
 }
@@ -80,6 +94,9 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
 /// A started process, or the failure to start it, which is reported like an exit.
 enum Started {
     Process(Process),
+    Detached,
+    Log(Lines),
+    Files(Transfer),
     CannotRun { code: i32, message: String },
 }
 
@@ -127,7 +144,8 @@ impl From<Attached> for Process {
     }
 }
 
-async fn start(runtime: &Runtime, uid: &str, container: &str, mode: SessionMode) -> Result<Started, String> {
+async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode) -> Result<Started, String> {
+    let runtime = &access.runtime;
     let uid = PodUid::new(uid).map_err(|error| error.to_string())?;
     let container = ContainerName::new(container).map_err(|error| error.to_string())?;
     let started = match mode {
@@ -138,6 +156,19 @@ async fn start(runtime: &Runtime, uid: &str, container: &str, mode: SessionMode)
         SessionMode::ExecWith { args, stdin, tty, env, cwd, user } => {
             let spec = ExecSpec { args, env, cwd, user, stdin, tty };
             runtime.exec(&uid, &container, spec).await.map(Process::from)
+        }
+        SessionMode::ExecDetached { args, env, cwd, user } => {
+            let spec = ExecSpec { args, env, cwd, user, ..ExecSpec::default() };
+            match runtime.exec_detached(&uid, &container, spec).await {
+                Ok(()) => return Ok(Started::Detached),
+                Err(error) => Err(error),
+            }
+        }
+        SessionMode::Log(request) => {
+            return Lines::open(runtime, &uid, &container, request).map(Started::Log);
+        }
+        SessionMode::Files { path, action } => {
+            return Transfer::open(access, &uid, &container, path, action).await.map(Started::Files);
         }
         SessionMode::Attach { stdin } => runtime.attach(&uid, &container, stdin).await.map(Process::from),
     };
@@ -154,6 +185,9 @@ impl Started {
         let Far { input, output } = far;
         let process = match self {
             Started::Process(process) => process,
+            Started::Log(lines) => return lines.send(output).await,
+            Started::Files(transfer) => return transfer.run(Far { input, output }).await,
+            Started::Detached => return drop(output.send(ExecFrame::Exit(0)).await),
             Started::CannotRun { code, message } => {
                 let _ = output.send(ExecFrame::Stderr(format!("{message}\n").into())).await;
                 let _ = output.send(ExecFrame::Exit(code)).await;
@@ -260,14 +294,14 @@ async fn relay(mut send: SendStream, mut receive: RecvStream, far: Far) {
 
 /// Serves a session for another agent.
 pub(crate) async fn serve(
-    runtime: &Runtime,
+    access: &PodAccess,
     uid: &str,
     container: &str,
     mode: SessionMode,
     mut send: SendStream,
     mut receive: RecvStream,
 ) {
-    let started = match start(runtime, uid, container, mode).await {
+    let started = match start(access, uid, container, mode).await {
         Ok(started) => started,
         Err(why) => {
             let _ = wire::write_frame(&mut send, &Response::Refused(why)).await;

@@ -117,7 +117,9 @@ async fn terminal(
                 Some(ExecFrame::Failed(reason)) => {
                     return Err(ClientError::Api { code: 500, message: reason, object: None });
                 }
-                Some(ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. }) => {}
+                Some(
+                    ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_),
+                ) => {}
                 None => return Err(broken("stream closed without an exit status")),
             }
         }

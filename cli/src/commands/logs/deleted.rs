@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::duration::age;
 use api::skein_v1::{DeletedPod, DeletedPods};
 
-use super::{Logs, print_lines};
+use super::{Logs, Source, print_lines};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
 use crate::commands::containers::names;
@@ -107,11 +107,11 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
     let has_prefix = logs.prefix || containers.len() > 1;
     let mut failures = Vec::new();
     for container in containers {
-        let log = logs.path(&place, container, logs.tail);
-        let log = format!("{log}&node={}&uid={}", escape(&pod.node), escape(&pod.uid));
+        let query = logs.query(container, logs.tail);
+        let log = format!("{place}/log?{query}&node={}&uid={}", escape(&pod.node), escape(&pod.uid));
         let prefix = if has_prefix { format!("[pod/{}/{container}] ", pod.name) } else { String::new() };
         match client.stream(&log, "*/*").await {
-            Ok(body) => print_lines(body, prefix).await,
+            Ok(body) => print_lines(Source::Merged(body), prefix).await,
             Err(error) => failures.push(error),
         }
     }

@@ -1,0 +1,242 @@
+//! Copies files through the agent of the container's node, with Docker's rules for source and destination.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, ErrorKind, IsTerminal, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream as Pipe;
+use std::path::Path;
+
+use agent::mesh::wire::{ExecFrame, FileStat};
+use agent::server::pod_streams::{read_frame, write_frame};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
+use nix::unistd::{getegid, geteuid};
+use runtime::Confinement;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+
+use super::{Cp, Remote, STANDARD_STREAM, beside, ended, tokio_end};
+use crate::client::{ClientError, escape};
+use crate::commands::CommandError;
+use crate::output;
+
+const CHUNK: usize = 64 << 10;
+
+/// The name under which a source is copied into a directory. `.` stands for a directory's contents.
+fn name_of(path: &str) -> &str {
+    match path.trim_end_matches('/').rsplit('/').next() {
+        None | Some("" | "..") => ".",
+        Some(name) => name,
+    }
+}
+
+/// The directory that receives the copy, and its name there. `to_directory` is `None` if `to` does not exist.
+fn target<'a>(
+    (from, from_directory): (&'a str, bool),
+    (to, to_directory): (&'a str, Option<bool>),
+) -> Result<(&'a str, &'a str), CommandError> {
+    let failed = |why: String| Err(CommandError::Remote(why));
+    match to_directory {
+        Some(true) => Ok((to, name_of(from))),
+        Some(false) if from_directory => failed(format!("cannot copy the directory {from} to the file {to}")),
+        None if !from_directory && (to.ends_with('/') || name_of(to) == ".") => {
+            failed(format!("the destination directory {to} does not exist"))
+        }
+        _ => {
+            let to = to.trim_end_matches('/');
+            let to = to.strip_suffix("/.").unwrap_or(to);
+            Ok(to.rfind('/').map_or((".", to), |slash| to.split_at(slash + 1)))
+        }
+    }
+}
+
+fn open(path: &str, flags: OFlag) -> Result<OwnedFd, CommandError> {
+    let opened = nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC | flags, Mode::empty());
+    opened.map_err(|cause| CommandError::File { path: path.into(), cause: cause.into() })
+}
+
+/// Passes on the output of a session, and succeeds if the node reports success.
+async fn receive(
+    mut session: impl AsyncRead + Unpin,
+    mut pass: impl AsyncFnMut(Vec<u8>) -> bool,
+) -> Result<(), CommandError> {
+    loop {
+        match next(&mut session).await? {
+            ExecFrame::Stdout(bytes) => {
+                if !pass(bytes).await {
+                    return Ok(());
+                }
+            }
+            ExecFrame::Exit(_) => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, CommandError> {
+    match read_frame(session).await {
+        Some(ExecFrame::Failed(why)) => Err(CommandError::Remote(why)),
+        Some(frame) => Ok(frame),
+        None => Err(CommandError::Incomplete(
+            "the copy is incomplete: the connection to the container's node was lost".into(),
+        )),
+    }
+}
+
+impl Remote<'_> {
+    async fn session(&self, path: &str, action: &str) -> Result<TokioIo<Upgraded>, ClientError> {
+        let (namespace, pod) = (escape(self.namespace), escape(&self.pod));
+        let path = escape(if path.is_empty() { "/" } else { path });
+        let container = escape(self.container.as_deref().unwrap_or_default());
+        let route =
+            format!("/skein/v1/copy/{namespace}/{pod}?container={container}&path={path}&action={action}");
+        self.client.upgrade(&route, "skein-exec").await
+    }
+
+    /// `None` if the path does not exist.
+    pub(super) async fn stat(&self, path: &str) -> Result<Option<FileStat>, CommandError> {
+        match next(&mut self.session(path, "stat").await?).await? {
+            ExecFrame::Stat(stat) => Ok(stat),
+            _ => Err(ClientError::InvalidResponse("expected the metadata of a file".into()).into()),
+        }
+    }
+
+    /// The path and metadata of what this path leads to, given its own metadata.
+    async fn followed(&self, stat: Option<FileStat>) -> Result<(String, Option<FileStat>), CommandError> {
+        match stat.as_ref().and_then(|stat| stat.link_target.as_ref()) {
+            Some(target) => Ok((target.clone(), self.stat(target).await?)),
+            None => Ok((self.path.into(), stat)),
+        }
+    }
+
+    fn missing(&self, path: &str) -> CommandError {
+        CommandError::Remote(format!("{}:{path}: No such file or directory", self.pod))
+    }
+
+    pub(super) async fn download(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
+        let (path, stat) = if cp.follow_link { self.followed(stat).await? } else { (self.path.into(), stat) };
+        let stat = stat.ok_or_else(|| self.missing(&path))?;
+        let read = async |name: &str| self.session(&path, &format!("read&name={}", escape(name))).await;
+        if cp.to == STANDARD_STREAM {
+            let print = async |bytes: Vec<u8>| {
+                output::write(&bytes);
+                !output::has_ended()
+            };
+            return receive(read(name_of(self.path)).await?, print).await;
+        }
+        // A symlink that is the destination itself is followed.
+        let real = fs::canonicalize(&cp.to).ok().filter(|_| Path::new(&cp.to).is_symlink());
+        let to = real.map_or(cp.to.clone(), |real| real.to_string_lossy().into());
+        let existing = match fs::metadata(&to) {
+            Ok(found) if found.is_dir() || found.is_file() => Some(found.is_dir()),
+            Ok(_) => {
+                return Err(CommandError::Usage(format!(
+                    "{to} is not a file or directory: use - for standard output"
+                )));
+            }
+            Err(cause) if cause.kind() == ErrorKind::NotFound => None,
+            Err(cause) => return Err(CommandError::File { path: to.into(), cause }),
+        };
+        let (directory, name) = target((self.path, stat.is_directory()), (&to, existing))?;
+        let (directory, session) = (open(directory, OFlag::O_DIRECTORY)?, read(name).await?);
+        let owner = (!cp.archive).then(|| (geteuid().as_raw(), getegid().as_raw()));
+        let ((ours, theirs), name) = (Pipe::pair()?, name.to_owned());
+        let extracting = beside(move || {
+            let into = Confinement::Local { directory: &directory, name: Path::new(&name) };
+            runtime::extract(BufReader::with_capacity(CHUNK, &theirs), &into, owner)?;
+            io::copy(&mut &theirs, &mut io::sink()).map(drop)
+        });
+        let mut ours = tokio_end(ours)?;
+        // The extractor reports why it stopped reading.
+        let received = receive(session, async |bytes: Vec<u8>| ours.write_all(&bytes).await.is_ok()).await;
+        drop(ours);
+        received.and(ended(extracting).await)
+    }
+
+    pub(super) async fn upload(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
+        let (path, stat) = self.followed(stat).await?;
+        let existing = stat.map(|stat| stat.is_directory());
+        if cp.from == STANDARD_STREAM {
+            if existing != Some(true) || io::stdin().is_terminal() {
+                let why =
+                    "- needs a tar archive on standard input, and an existing directory as the destination";
+                return Err(CommandError::Usage(why.into()));
+            }
+            return self.send(&path, cp, standard_input()?, async { Ok(()) }).await;
+        }
+        let source = open(&cp.from, if cp.follow_link { OFlag::empty() } else { OFlag::O_NOFOLLOW })?;
+        let kind = File::from(source.try_clone()?).metadata()?.file_type();
+        if !kind.is_dir() && !kind.is_file() && !kind.is_symlink() {
+            return Err(CommandError::Usage(format!("{} is not a file or directory", cp.from)));
+        }
+        let (directory, name) = target((&cp.from, kind.is_dir()), (&path, existing))?;
+        if existing.is_none() && self.stat(directory).await?.is_none() {
+            return Err(self.missing(directory));
+        }
+        let ((ours, theirs), name) = (Pipe::pair()?, name.to_owned());
+        let packing = beside(move || {
+            runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK, theirs))
+        });
+        self.send(directory, cp, tokio_end(ours)?, ended(packing)).await
+    }
+
+    /// Streams an archive into a directory. `complete` tells at its end whether it is whole.
+    async fn send(
+        &self,
+        directory: &str,
+        cp: &Cp,
+        mut archive: impl AsyncRead + Unpin,
+        complete: impl Future<Output = Result<(), CommandError>>,
+    ) -> Result<(), CommandError> {
+        let session = self.session(directory, &format!("write&keepOwners={}", cp.archive)).await?;
+        let (reader, mut writer) = tokio::io::split(session);
+        let sending = async {
+            let mut buffer = vec![0; CHUNK];
+            while let count @ 1.. = archive.read(&mut buffer).await? {
+                if write_frame(&mut writer, &ExecFrame::Stdin(buffer[..count].to_vec())).await.is_err() {
+                    // The reader reports why.
+                    return std::future::pending().await;
+                }
+            }
+            complete.await?;
+            let _ = write_frame(&mut writer, &ExecFrame::StdinEnd).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            failed = sending => failed,
+            result = receive(reader, async |_| true) => result,
+        }
+    }
+}
+
+/// Standard input, read by a thread that does not delay the exit while it waits.
+#[expect(clippy::disallowed_methods, reason = "the thread ends with its input, its reader or the process")]
+fn standard_input() -> io::Result<tokio::net::UnixStream> {
+    let (ours, mut theirs) = Pipe::pair()?;
+    std::thread::spawn(move || io::copy(io::stdin().by_ref(), &mut theirs));
+    tokio_end(ours)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_follows_dockers_rules() {
+        let (file, directory) = (false, true);
+        for (from, to, expected) in [
+            (("a/f", file), ("/x/y", None), Some(("/x/", "y"))),
+            (("a/f", file), ("y", Some(file)), Some((".", "y"))),
+            (("a/f", file), ("/x/y/", None), None),
+            (("a/f", file), ("/x", Some(directory)), Some(("/x", "f"))),
+            (("a/d/", directory), ("/x", Some(directory)), Some(("/x", "d"))),
+            (("a/d/.", directory), ("/x", Some(directory)), Some(("/x", "."))),
+            (("/", directory), ("x", Some(directory)), Some(("x", "."))),
+            (("a/d/.", directory), ("/y/", None), Some(("/", "y"))),
+            (("a/d", directory), ("/y", Some(file)), None),
+        ] {
+            assert_eq!(target(from, to).ok(), expected, "{from:?} {to:?}");
+        }
+    }
+}

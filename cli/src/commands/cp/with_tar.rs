@@ -1,0 +1,191 @@
+//! Copies files by running `tar` in the container, as kubectl does. This serves pods that are not Docker-style
+//! containers, and nodes of earlier releases.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream as Pipe;
+use std::path::{Component, Path, PathBuf};
+
+use agent::mesh::wire::ExecFrame;
+use agent::server::pod_streams::{read_frame, write_frame};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{Remote, beside, ended, tokio_end};
+use crate::client::{ClientError, escape, start};
+use crate::commands::CommandError;
+
+/// Splits a path into directory and name. The root has no name.
+fn split(path: &str) -> (&str, &str) {
+    let path = path.trim_end_matches('/');
+    match path.rsplit_once('/') {
+        Some(("", name)) => ("/", name),
+        Some(parts) => parts,
+        None if path.is_empty() => ("/", "."),
+        None => (".", path),
+    }
+}
+
+impl Remote<'_> {
+    pub(super) async fn upload_with_tar(&self, from: &Path) -> Result<(), CommandError> {
+        let metadata = from.metadata().map_err(|cause| CommandError::File { path: from.into(), cause })?;
+        let is_directory = self.run(&["test", "-d", self.path], None, None).await?.0 == 0;
+        let (directory, name) = match is_directory || self.path.ends_with('/') {
+            // `DIRECTORY/.` means the directory's contents.
+            true if from.to_string_lossy().ends_with("/.") => (self.path, None),
+            true => {
+                let whole = from.canonicalize()?;
+                (self.path, whole.file_name().map(|name| name.to_string_lossy().into_owned()))
+            }
+            false => (split(self.path).0, Some(split(self.path).1.to_owned())),
+        };
+        let name = name.unwrap_or_else(|| ".".into());
+        let (ours, theirs) = Pipe::pair()?;
+        let source = from.to_owned();
+        let packing = beside(move || {
+            let mut archive = tar::Builder::new(std::io::BufWriter::new(theirs));
+            archive.follow_symlinks(false);
+            match metadata.is_dir() {
+                true => archive.append_dir_all(&name, &source)?,
+                false => archive.append_path_with_name(source.canonicalize()?, &name)?,
+            }
+            archive.into_inner()?.flush()
+        });
+        let (code, said) = self.run(&["tar", "xmf", "-", "-C", directory], Some(ours), None).await?;
+        if code != 0 {
+            return Err(self.failed(code, &said));
+        }
+        ended(packing).await
+    }
+
+    pub(super) async fn download_with_tar(&self, to: &Path) -> Result<(), CommandError> {
+        let (directory, name) = split(self.path);
+        let target = match to.is_dir() && name != "." {
+            true => to.join(name),
+            false => to.to_owned(),
+        };
+        let (ours, theirs) = Pipe::pair()?;
+        let base = name.to_owned();
+        let unpacking = beside(move || unpack(theirs, &base, &target));
+        let (code, said) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(ours)).await?;
+        let unpacked = ended(unpacking).await;
+        if code != 0 {
+            return Err(self.failed(code, &said));
+        }
+        unpacked
+    }
+
+    fn failed(&self, code: i32, said: &str) -> CommandError {
+        CommandError::Remote(match code {
+            126 | 127 => format!(
+                "copying requires tar in the container: to copy a single file without it, use 'skein exec -i {} -- sh -c \"cat > FILE\"'",
+                self.pod
+            ),
+            _ => format!("{}: {}", self.pod, said.trim()),
+        })
+    }
+
+    /// Returns its exit code and its standard error.
+    async fn run(
+        &self,
+        args: &[&str],
+        input: Option<Pipe>,
+        output: Option<Pipe>,
+    ) -> Result<(i32, String), CommandError> {
+        let (namespace, pod) = (escape(self.namespace), escape(&self.pod));
+        let mut path = format!("/skein/v1/exec/{namespace}/{pod}?stdin={}", input.is_some());
+        args.iter().for_each(|word| path.push_str(&format!("&command={}", escape(word))));
+        if let Some(container) = &self.container {
+            path.push_str(&format!("&container={}", escape(container)));
+        }
+        let (mut reader, mut writer) = tokio::io::split(self.client.upgrade(&path, "skein-exec").await?);
+        if let Some(input) = input {
+            let mut input = tokio_end(input)?;
+            start(async move {
+                let mut buffer = vec![0u8; 64 << 10];
+                while let Ok(count) = input.read(&mut buffer).await
+                    && count > 0
+                    && write_frame(&mut writer, &ExecFrame::Stdin(buffer[..count].to_vec())).await.is_ok()
+                {
+                }
+                let _ = write_frame(&mut writer, &ExecFrame::StdinEnd).await;
+                std::future::pending::<()>().await;
+            });
+        }
+        let mut output = output.map(tokio_end).transpose()?;
+        let mut said = Vec::new();
+        while let Some(frame) = read_frame(&mut reader).await {
+            match (frame, &mut output) {
+                // The extractor reports why it stopped reading.
+                (ExecFrame::Stdout(bytes), Some(output)) => drop(output.write_all(&bytes).await),
+                (ExecFrame::Stderr(bytes), _) => said.extend_from_slice(&bytes),
+                (ExecFrame::Exit(code), _) => return Ok((code, String::from_utf8_lossy(&said).into())),
+                (ExecFrame::Failed(why), _) => return Err(CommandError::Remote(why)),
+                _ => {}
+            }
+        }
+        Err(ClientError::Broken("the copy stream closed without an exit status".into()).into())
+    }
+}
+
+/// Extracts a container's archive strictly below `target`, because links could point outside it.
+fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> {
+    for entry in tar::Archive::new(archive).entries()? {
+        let mut entry = entry?;
+        let path = entry.path()?.into_owned();
+        let below: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+        let below = below.strip_prefix(base).unwrap_or(&below);
+        if below.components().any(|part| !matches!(part, Component::Normal(_))) {
+            return Err(std::io::Error::other(format!(
+                "{}: path escapes the directory being copied",
+                path.display()
+            )));
+        }
+        let to = if below.as_os_str().is_empty() { target.to_owned() } else { target.join(below) };
+        let kind = entry.header().entry_type();
+        if kind.is_dir() {
+            std::fs::create_dir_all(&to)?;
+        } else if kind.is_file() {
+            if let Some(parent) = to.parent() {
+                std::fs::create_dir_all(parent)?;
+            }
+            entry.unpack(&to)?;
+        } else {
+            crate::output::warn(&format!("skipping {}: not a regular file", path.display()));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_split_into_directory_and_name() {
+        let all = ["/a/b", "/a", "a", "a/b/", "/", ""].map(split);
+        assert_eq!(all, [("/a", "b"), ("/", "a"), (".", "a"), ("a", "b"), ("/", "."), ("/", ".")]);
+    }
+
+    #[test]
+    fn an_archive_from_a_container_cannot_escape_the_target() {
+        let directory = tempfile::tempdir().unwrap();
+        let target = directory.path().join("new");
+        let archive = |names: &[&str]| {
+            let mut archive = tar::Builder::new(Vec::new());
+            for name in names {
+                let mut header = tar::Header::new_gnu();
+                header.as_gnu_mut().unwrap().name[..name.len()].copy_from_slice(name.as_bytes());
+                header.set_size(1);
+                header.set_mode(0o644);
+                header.set_cksum();
+                archive.append(&header, &b"x"[..]).unwrap();
+            }
+            archive.into_inner().unwrap()
+        };
+        unpack(&archive(&["./base/a", "base/b/c"])[..], "base", &target).unwrap();
+        assert!(target.join("a").is_file() && target.join("b/c").is_file());
+        for bad in ["base/../../x", "/x"] {
+            assert!(unpack(&archive(&[bad])[..], "base", &target).is_err(), "{bad}");
+        }
+        assert!(!directory.path().join("x").exists());
+    }
+}

@@ -1,0 +1,87 @@
+//! Opens a log and reads it in chunks, each from standard output or standard error.
+
+use agent::mesh::wire::ExecFrame;
+use agent::server::pod_streams::read_frame;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+
+use super::Logs;
+use crate::client::{Client, escape};
+use crate::commands::{CommandError, resources};
+use crate::output;
+
+pub enum Source {
+    /// The Kubernetes route: one stream, of one run.
+    Merged(Incoming),
+    /// The agent's own route.
+    Frames { session: TokioIo<Upgraded>, splits: bool, is_complete: bool },
+}
+
+pub struct Chunk {
+    pub is_stderr: bool,
+    pub bytes: Vec<u8>,
+}
+
+impl Chunk {
+    pub fn print(&self) {
+        match self.is_stderr {
+            // A failure to write to standard error cannot be reported.
+            true => drop(std::io::Write::write_all(&mut std::io::stderr(), &self.bytes)),
+            false => output::write(&self.bytes),
+        }
+    }
+}
+
+impl Source {
+    pub async fn open(
+        logs: &Logs,
+        client: &Client,
+        pod: &api::Object,
+        container: &str,
+        tail: Option<i64>,
+    ) -> Result<Source, CommandError> {
+        let (namespace, query) = (&logs.scope.namespace, logs.query(container, tail));
+        let needs_frames = logs.split_streams || logs.until.is_some();
+        if needs_frames || api::containers::is(pod, api::containers::CONTAINER) {
+            let path = format!("/skein/v1/logs/{}/{}?{query}", escape(namespace), escape(pod.name()));
+            match client.upgrade(&path, "skein-exec").await {
+                Ok(session) => {
+                    return Ok(Source::Frames { session, splits: logs.split_streams, is_complete: false });
+                }
+                // An earlier release does not know the route, for which it then requires every permission.
+                Err(error) if matches!(error.code(), Some(403 | 404)) && !needs_frames => {}
+                Err(crate::client::ClientError::Api { code: 404, object: None, .. }) => {
+                    let why = "--until and --split-streams need all nodes to be upgraded: see 'skein cluster status'";
+                    return Err(CommandError::Environment(why.into()));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let place = resources::path(resources::kind("pods")?, namespace, pod.name());
+        Ok(Source::Merged(client.stream(&format!("{place}/log?{query}"), "*/*").await?))
+    }
+
+    pub async fn next(&mut self) -> Option<Chunk> {
+        match self {
+            Source::Merged(body) => {
+                let bytes = body.frame().await?.ok()?.into_data().unwrap_or_default();
+                Some(Chunk { is_stderr: false, bytes: bytes.into() })
+            }
+            Source::Frames { session, splits, is_complete } => match read_frame(session).await? {
+                ExecFrame::Stdout(bytes) => Some(Chunk { is_stderr: false, bytes }),
+                ExecFrame::Stderr(bytes) => Some(Chunk { is_stderr: *splits, bytes }),
+                last => {
+                    *is_complete = last == ExecFrame::Exit(0);
+                    None
+                }
+            },
+        }
+    }
+
+    /// Whether a log that has ended is known to be cut off.
+    pub fn was_interrupted(&self) -> bool {
+        matches!(self, Source::Frames { is_complete: false, .. })
+    }
+}

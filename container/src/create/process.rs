@@ -1,0 +1,244 @@
+//! Translates a container's command, environment, user, limits and privileges.
+
+use api::containers::process::{Device, Process, Ulimit};
+use api::containers::{PIDS_LIMIT, USER};
+use bollard_stubs::models::{DeviceMapping, ResourcesUlimits};
+use serde_json::{Value, json};
+
+use super::{Draft, list, positive, set, switch};
+use crate::size;
+
+/// The kernel's default, in microseconds.
+const CPU_PERIOD: u64 = 100_000;
+
+pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
+    command(draft);
+    environment(draft)?;
+    security(draft)?;
+    let mut process = Process {
+        ulimits: list(&mut draft.host.ulimits).into_iter().map(ulimit).collect(),
+        groups: list(&mut draft.host.group_add),
+        stop_signal: set(&mut draft.config.stop_signal),
+        ..Process::default()
+    };
+    for mapping in list(&mut draft.host.devices) {
+        process.devices.push(device(draft, mapping, process.devices.len())?);
+    }
+    limits(draft, &mut process)?;
+    logs(draft, &mut process)?;
+    process.check()?;
+    if process.cpu_shares.is_some_and(|shares| (3..1024).contains(&shares)) {
+        draft.warn(
+            "--cpu-shares raises this container's priority: containers without it have the lowest weight, 2",
+        );
+    }
+    draft.result.needs_new_nodes |= process != Process::default();
+    process.store(&mut draft.result.pod);
+    Ok(())
+}
+
+/// Escapes text so that it stays literal: a pod would reduce `$$` to `$` and expand `$(NAME)`.
+fn literal(text: &str) -> String {
+    text.replace('$', "$$")
+}
+
+fn command(draft: &mut Draft<'_>) {
+    let escaped = |words: &[String]| json!(words.iter().map(|word| literal(word)).collect::<Vec<_>>());
+    let arguments = list(&mut draft.config.cmd);
+    let (command, arguments) = match draft.config.entrypoint.take() {
+        // An empty entrypoint removes the image's.
+        Some(entry) if entry.iter().all(String::is_empty) && arguments.is_empty() => {
+            (serde_json::from_value(draft.context.image["Cmd"].clone()).unwrap_or_default(), arguments)
+        }
+        Some(entry) if entry.iter().all(String::is_empty) => (arguments, Vec::new()),
+        entry => (entry.unwrap_or_default(), arguments),
+    };
+    for (field, words) in [("command", command), ("args", arguments)] {
+        if !words.is_empty() {
+            draft.container()[field] = escaped(&words);
+        }
+    }
+    if let Some(directory) = set(&mut draft.config.working_dir) {
+        draft.container()["workingDir"] = json!(directory);
+    }
+    let stdin = switch(&mut draft.config.open_stdin);
+    let once = switch(&mut draft.config.stdin_once) && stdin;
+    for (field, is) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
+        if is {
+            draft.container()[field] = json!(true);
+        }
+    }
+}
+
+/// Later values override earlier ones, and a name alone removes them.
+fn environment(draft: &mut Draft<'_>) -> Result<(), String> {
+    let mut variables: Vec<Value> = Vec::new();
+    for line in list(&mut draft.config.env) {
+        let (name, value) =
+            line.split_once('=').map_or((line.as_str(), None), |(name, value)| (name, Some(value)));
+        if name.is_empty() {
+            return Err(format!("{line:?} has no name before its '='"));
+        }
+        variables.retain(|known| known["name"] != name);
+        variables.extend(value.map(|value| json!({"name": name, "value": literal(value)})));
+    }
+    draft.container()["env"] = json!(variables);
+    Ok(())
+}
+
+/// The user and group IDs, if both are numeric.
+fn numbers(user: &str) -> Option<(i64, Option<i64>)> {
+    match user.split_once(':') {
+        Some((user, group)) => Some((user.parse().ok()?, Some(group.parse().ok()?))),
+        None => Some((user.parse().ok()?, None)),
+    }
+}
+
+fn security(draft: &mut Draft<'_>) -> Result<(), String> {
+    let mut context = json!({});
+    match set(&mut draft.config.user).map(|user| numbers(&user).ok_or(user)) {
+        Some(Ok((user, group))) => {
+            context["runAsUser"] = json!(user);
+            group.into_iter().for_each(|group| context["runAsGroup"] = json!(group));
+            if user > 0 {
+                context["runAsNonRoot"] = json!(true);
+            }
+        }
+        Some(Err(name)) => draft.annotate(USER, name),
+        None => {}
+    }
+    for (field, is) in [
+        ("privileged", &mut draft.host.privileged),
+        ("readOnlyRootFilesystem", &mut draft.host.readonly_rootfs),
+    ] {
+        if switch(is) {
+            context[field] = json!(true);
+        }
+    }
+    let [add, drop] = [&mut draft.host.cap_add, &mut draft.host.cap_drop].map(|names| {
+        list(names)
+            .iter()
+            .map(|name| name.to_uppercase().trim_start_matches("CAP_").to_string())
+            .collect::<Vec<_>>()
+    });
+    if !add.is_empty() || !drop.is_empty() {
+        context["capabilities"] = json!({"add": add, "drop": drop});
+    }
+    for option in list(&mut draft.host.security_opt) {
+        match option.split_once(['=', ':']).unwrap_or((&option, "true")) {
+            ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
+            ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
+            ("seccomp", "builtin") => context["seccompProfile"] = json!({"type": "RuntimeDefault"}),
+            // These ask for what every container has.
+            ("no-new-privileges", "false") | ("label", "disable") | ("apparmor", "unconfined") => {}
+            ("systempaths", "unconfined") => {
+                draft.warn("--security-opt systempaths=unconfined has no effect: only --privileged unmasks /proc and /sys");
+            }
+            _ => {
+                return Err(format!(
+                    "unsupported --security-opt \"{option:.60}\": use no-new-privileges, seccomp=unconfined, seccomp=builtin, label=disable or apparmor=unconfined"
+                ));
+            }
+        }
+    }
+    draft.container()["securityContext"] = context;
+    Ok(())
+}
+
+fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {
+    Ulimit { name: name.unwrap_or_default(), soft: soft.unwrap_or(0), hard: hard.unwrap_or(0) }
+}
+
+fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
+    let path = mapping.path_on_host.unwrap_or_default();
+    let target = set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
+    let permissions = set(&mut mapping.cgroup_permissions).unwrap_or_else(|| "rwm".into());
+    if !path.starts_with('/')
+        || !target.starts_with('/')
+        || !permissions.chars().all(|letter| "rwm".contains(letter))
+    {
+        return Err(format!("invalid --device {path:?}: use /dev/NAME, or /dev/NAME:/PATH:rwm"));
+    }
+    if (draft.context.is_missing)(&path) {
+        return Err(format!("--device {path}: the node has no such device; check that its driver is loaded"));
+    }
+    let volume = format!("device-{number}");
+    let mounts = draft.result.pod.list("/spec/containers/0/volumeMounts");
+    if mounts.iter().any(|mount| mount["mountPath"] == target) {
+        return Err(format!("duplicate mount point {target}: remove the --device or the other mount"));
+    }
+    let push = |list: &mut Value, item| {
+        list.as_array_mut().into_iter().for_each(|list| list.push(Value::clone(item)))
+    };
+    let (source, mount) =
+        (json!({"name": volume, "hostPath": {"path": path}}), json!({"name": volume, "mountPath": target}));
+    push(&mut draft.spec()["volumes"], &source);
+    push(&mut draft.container()["volumeMounts"], &mount);
+    Ok(Device { volume, permissions })
+}
+
+fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
+    let (host, mut limits) = (&mut draft.host, json!({}));
+    let period = positive(&mut host.cpu_period, "--cpu-period")?.unwrap_or(CPU_PERIOD);
+    // -1 is no quota.
+    let quota = set(&mut host.cpu_quota).and_then(|quota| u64::try_from(quota).ok());
+    let millis = match (positive(&mut host.nano_cpus, "--cpus")?, quota) {
+        (Some(_), Some(_)) => return Err("--cpus and --cpu-quota cannot be used together: omit one".into()),
+        (nanos, quota) => {
+            nanos.map(|nanos| nanos / 1_000_000).or(quota.map(|quota| quota.saturating_mul(1000) / period))
+        }
+    };
+    if let Some(millis) = millis {
+        limits["cpu"] = json!(format!("{}m", millis.max(1)));
+    }
+    let memory = positive(&mut host.memory, "--memory")?;
+    memory.into_iter().for_each(|bytes| limits["memory"] = json!(bytes.to_string()));
+    process.memory_swap = set(&mut host.memory_swap);
+    if process
+        .memory_swap
+        .is_some_and(|total| total != -1 && memory.is_none_or(|memory| total < memory.cast_signed()))
+    {
+        return Err(
+            "--memory-swap limits memory and swap together: set --memory to at most the same size".into()
+        );
+    }
+    process.memory_reservation = positive(&mut host.memory_reservation, "--memory-reservation")?;
+    if process.memory_reservation.zip(memory).is_some_and(|(soft, hard)| soft > hard) {
+        return Err("--memory-reservation must not exceed --memory".into());
+    }
+    process.cpu_shares = positive(&mut host.cpu_shares, "--cpu-shares")?;
+    process.cpuset_cpus = set(&mut host.cpuset_cpus);
+    process.oom_score_adj =
+        set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
+    set(&mut host.pids_limit).into_iter().for_each(|limit| draft.annotate(PIDS_LIMIT, limit));
+    // Zero requests: a limit reserves nothing, so unused capacity stays available to other pods.
+    draft.container()["resources"] = json!({"limits": limits, "requests": {"cpu": "0", "memory": "0"}});
+    Ok(())
+}
+
+fn logs(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
+    let config = draft.host.log_config.take().unwrap_or_default();
+    if let Some(driver) = config.typ.filter(|driver| !matches!(driver.as_str(), "" | "json-file" | "local")) {
+        draft.warn(format!(
+            "--log-driver {driver} has no effect: logs are kept on the node, for 'skein logs'"
+        ));
+    }
+    for (option, value) in
+        config.config.unwrap_or_default().into_iter().collect::<std::collections::BTreeMap<_, _>>()
+    {
+        match option.as_str() {
+            "max-size" => {
+                process.log_size =
+                    Some(size::bytes(&value).map_err(|why| format!("--log-opt max-size: {why}"))?)
+            }
+            "max-file" => {
+                let count = value.parse().ok().filter(|count| *count > 0);
+                process.log_files =
+                    Some(count.ok_or_else(|| format!("--log-opt max-file={value}: use a number from 1"))?);
+            }
+            _ => draft
+                .warn(format!("--log-opt {option} has no effect: only max-size and max-file are supported")),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! Streams a file or directory as a tar archive, for `cp`.
+//!
+//! The tree may change meanwhile, so every entry is opened by name in its open parent and symlinks are never
+//! followed. Sockets, devices and the contents of kernel file systems are left out.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{OFlag, readlinkat};
+use nix::sys::statfs::{self, fstatfs};
+use tar::{Builder, EntryType};
+
+use super::DEPTH_MAX;
+use super::below::reopen;
+use super::meta::Meta;
+use super::pack::header;
+use crate::inroot::open_real;
+
+/// A directory's names are sorted in batches of this size, which bounds the memory.
+const BATCH: usize = 4096;
+/// How many files with several names are remembered. Further ones are written once per name.
+const LINKS_MAX: usize = 65_536;
+const MQUEUE_MAGIC: statfs::FsType = statfs::FsType(0x1980_0202);
+
+/// Writes `file`, which may be opened with `O_PATH`, under `name`. After an error, `to` may have received the
+/// archive's end marker, so the caller must report the error separately.
+pub fn export(file: OwnedFd, name: &Path, to: impl Write) -> io::Result<()> {
+    let mut export = Export { tar: Builder::new(to), links: BTreeMap::new() };
+    export.tree(file, name, 0)?;
+    export.tar.into_inner()?.flush()
+}
+
+/// Whether a file is on a file system such as /proc, where the agent may do more than the container.
+pub(super) fn is_of_kernel(file: impl AsFd) -> io::Result<bool> {
+    let kinds = [
+        statfs::PROC_SUPER_MAGIC,
+        statfs::SYSFS_MAGIC,
+        statfs::CGROUP_SUPER_MAGIC,
+        statfs::CGROUP2_SUPER_MAGIC,
+        statfs::DEBUGFS_MAGIC,
+        statfs::TRACEFS_MAGIC,
+        statfs::SECURITYFS_MAGIC,
+        statfs::BPF_FS_MAGIC,
+        statfs::NSFS_MAGIC,
+        MQUEUE_MAGIC,
+    ];
+    Ok(kinds.contains(&fstatfs(file)?.filesystem_type()))
+}
+
+pub(super) fn kernel_error() -> io::Error {
+    io::Error::other("files in /proc and /sys cannot be copied: use 'skein exec'")
+}
+
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+struct Export<W: Write> {
+    tar: Builder<W>,
+    /// The first names of files with several, by device and inode.
+    links: BTreeMap<(u64, u64), PathBuf>,
+}
+
+impl<W: Write> Export<W> {
+    fn tree(&mut self, file: OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
+        let (is_of_kernel, file) = (is_of_kernel(&file)?, File::from(file));
+        let stat = file.metadata().map_err(at(path))?;
+        let file = OwnedFd::from(file);
+        match is_of_kernel {
+            true if depth == 0 => return Err(kernel_error()),
+            true if !stat.is_dir() => return Ok(()),
+            _ if depth > DEPTH_MAX => return Err(at(path)(io::Error::other("it is nested too deeply"))),
+            _ => self.entry(&file, &stat, path).map_err(at(path))?,
+        }
+        if !stat.is_dir() || is_of_kernel {
+            return Ok(());
+        }
+        let mut all = fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(at(path))?;
+        loop {
+            let batch = all.by_ref().take(BATCH).map(|entry| Ok(entry?.file_name()));
+            let mut names = batch.collect::<io::Result<Vec<OsString>>>().map_err(at(path))?;
+            if names.is_empty() {
+                return Ok(());
+            }
+            names.sort();
+            for name in names {
+                let path = path.join(&name);
+                match open_real(&file, Path::new(&name), OFlag::O_PATH) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    child => self.tree(child.map_err(at(&path))?, &path, depth + 1)?,
+                }
+            }
+        }
+    }
+
+    fn entry(&mut self, file: &OwnedFd, stat: &fs::Metadata, path: &Path) -> io::Result<()> {
+        let header = |kind| {
+            header(kind, stat.mode() & 0o7777, (stat.uid(), stat.gid()), stat.mtime().max(0).cast_unsigned())
+        };
+        let (tar, inode) = (&mut self.tar, (stat.dev(), stat.ino()));
+        match stat.file_type() {
+            kind if kind.is_dir() => {
+                tar.append_data(&mut header(EntryType::Directory), path.join(""), io::empty())
+            }
+            kind if kind.is_fifo() => tar.append_data(&mut header(EntryType::Fifo), path, io::empty()),
+            kind if kind.is_symlink() => {
+                let (mut header, target) = (header(EntryType::Symlink), readlinkat(file, "")?);
+                // Unlike `append_link`, this does not normalize the target.
+                match header.set_link_name_literal(target.as_encoded_bytes()) {
+                    Ok(()) => tar.append_data(&mut header, path, io::empty()),
+                    Err(_) => tar.append_link(&mut header, path, target),
+                }
+            }
+            kind if !kind.is_file() => Ok(()),
+            _ if let Some(first) = self.links.get(&inode) => {
+                tar.append_link(&mut header(EntryType::Link), path, first)
+            }
+            _ => {
+                if stat.nlink() > 1 && self.links.len() < LINKS_MAX {
+                    self.links.insert(inode, path.into());
+                }
+                let opened = reopen(file)?;
+                let xattrs = Meta::of_file(&opened).map(|meta| meta.xattrs).unwrap_or_default();
+                let keys: Vec<_> =
+                    xattrs.iter().map(|(name, _)| format!("SCHILY.xattr.{}", name.display())).collect();
+                tar.append_pax_extensions(
+                    keys.iter().zip(&xattrs).map(|(key, (_, value))| (key.as_str(), &value[..])),
+                )?;
+                let (mut header, mut bytes) = (header(EntryType::Regular), opened.take(stat.len()));
+                header.set_size(stat.len());
+                tar.append_data(&mut header, path, &mut bytes)?;
+                match bytes.limit() {
+                    0 => Ok(()),
+                    _ => Err(io::Error::other("the file shrank while it was being read: try again")),
+                }
+            }
+        }
+    }
+}

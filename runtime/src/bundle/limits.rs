@@ -1,0 +1,142 @@
+//! A container's resource limits: those of its cgroup and those of each process.
+
+use std::collections::BTreeMap;
+
+use libcontainer::oci_spec::OciSpecError;
+use libcontainer::oci_spec::runtime::{
+    LinuxCpu, LinuxDeviceCgroup, LinuxDeviceCgroupBuilder, LinuxMemoryBuilder, LinuxPidsBuilder,
+    LinuxResources, PosixRlimit, PosixRlimitBuilder, PosixRlimitType,
+};
+use nix::sys::resource::{Resource, getrlimit};
+
+use super::{BundleError, BundleInput, HostFacts};
+use crate::spec::Resources;
+
+const NOFILE: u64 = 65_536;
+const PERIOD_MICROS: u64 = 100_000;
+
+const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
+    ("core", Resource::RLIMIT_CORE, PosixRlimitType::RlimitCore),
+    ("cpu", Resource::RLIMIT_CPU, PosixRlimitType::RlimitCpu),
+    ("data", Resource::RLIMIT_DATA, PosixRlimitType::RlimitData),
+    ("fsize", Resource::RLIMIT_FSIZE, PosixRlimitType::RlimitFsize),
+    ("locks", Resource::RLIMIT_LOCKS, PosixRlimitType::RlimitLocks),
+    ("memlock", Resource::RLIMIT_MEMLOCK, PosixRlimitType::RlimitMemlock),
+    ("msgqueue", Resource::RLIMIT_MSGQUEUE, PosixRlimitType::RlimitMsgqueue),
+    ("nice", Resource::RLIMIT_NICE, PosixRlimitType::RlimitNice),
+    ("nofile", Resource::RLIMIT_NOFILE, PosixRlimitType::RlimitNofile),
+    ("nproc", Resource::RLIMIT_NPROC, PosixRlimitType::RlimitNproc),
+    ("rss", Resource::RLIMIT_RSS, PosixRlimitType::RlimitRss),
+    ("rtprio", Resource::RLIMIT_RTPRIO, PosixRlimitType::RlimitRtprio),
+    ("rttime", Resource::RLIMIT_RTTIME, PosixRlimitType::RlimitRttime),
+    ("sigpending", Resource::RLIMIT_SIGPENDING, PosixRlimitType::RlimitSigpending),
+    ("stack", Resource::RLIMIT_STACK, PosixRlimitType::RlimitStack),
+];
+
+/// The highest limits that this process can give, by name. `may_raise` is whether it has `CAP_SYS_RESOURCE`.
+pub(crate) fn highest_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
+    let open_files =
+        std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
+    let highest = |resource| match (may_raise, resource, open_files) {
+        (true, Resource::RLIMIT_NOFILE, Some(most)) => most,
+        (true, ..) if resource != Resource::RLIMIT_NOFILE => u64::MAX,
+        _ => getrlimit(resource).map_or(1024, |(_, hard)| hard),
+    };
+    RLIMITS.iter().map(|(name, resource, _)| (*name, highest(*resource))).collect()
+}
+
+impl HostFacts {
+    fn highest(&self, rlimit: &str) -> u64 {
+        self.highest_rlimits.get(rlimit).copied().unwrap_or(u64::MAX)
+    }
+
+    /// Describes the limits that this host applies only in part.
+    pub fn unmet_limits(&self, wanted: &Resources) -> Vec<String> {
+        let lowered = wanted.rlimits.iter().filter(|limit| limit.hard > self.highest(&limit.name));
+        let lowered = lowered.map(|limit| {
+            format!(
+                "The ulimit {} is lowered to {}, the most that this node allows",
+                limit.name,
+                self.highest(&limit.name)
+            )
+        });
+        let swap = (wanted.swap_bytes > 0 && !self.swap_accounting)
+            .then(|| "Swap is not limited, because this node's kernel does not account for it".into());
+        let reservation = (wanted.memory_reservation_bytes.is_some() && !self.unified_cgroups).then(|| {
+            "The memory reservation may have no effect: recent kernels ignore it on cgroup v1".into()
+        });
+        lowered.chain(swap).chain(reservation).collect()
+    }
+}
+
+pub(super) fn rlimits(wanted: &Resources, host: &HostFacts) -> Result<Vec<PosixRlimit>, BundleError> {
+    let mut all = BTreeMap::from([("nofile", (NOFILE, NOFILE))]);
+    all.extend(wanted.rlimits.iter().map(|limit| (limit.name.as_str(), (limit.soft, limit.hard))));
+    let rlimit = |(name, (soft, hard)): (&str, (u64, u64))| {
+        let found = RLIMITS.iter().find(|(known, ..)| *known == name);
+        let (.., kind) = found.ok_or_else(|| BundleError::UnknownRlimit(name.into()))?;
+        let hard = hard.min(host.highest(name));
+        Ok(PosixRlimitBuilder::default().typ(*kind).soft(soft.min(hard)).hard(hard).build()?)
+    };
+    all.into_iter().map(rlimit).collect()
+}
+
+pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleError> {
+    let (wanted, host) = (&input.spec.resources, input.host);
+    let signed = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
+    let mut resources = LinuxResources::default();
+    resources.set_devices(Some(device_rules(input)?));
+    if wanted.memory_limit_bytes.or(wanted.memory_reservation_bytes).is_some() {
+        // On v2 the agent sets the swap limit itself, because its file may be missing.
+        let swap = if host.unified_cgroups { 0 } else { wanted.swap_bytes };
+        let total =
+            wanted.memory_limit_bytes.map(|limit| i64::try_from(limit.saturating_add(swap)).unwrap_or(-1));
+        let mut memory = LinuxMemoryBuilder::default().build()?;
+        memory
+            .set_limit(wanted.memory_limit_bytes.map(signed))
+            .set_swap(total.filter(|_| host.swap_accounting));
+        memory.set_reservation(wanted.memory_reservation_bytes.map(signed));
+        resources.set_memory(Some(memory));
+    }
+    if wanted.cpu_shares.is_some() || wanted.cpu_quota_millis.is_some() || wanted.cpuset.is_some() {
+        // The kernel rejects a quota below one millisecond.
+        let quota = wanted.cpu_quota_millis.map(|millis| signed((millis * PERIOD_MICROS / 1000).max(1000)));
+        let mut cpu = LinuxCpu::default();
+        cpu.set_shares(wanted.cpu_shares.map(|shares| shares.clamp(2, 262_144)));
+        cpu.set_quota(quota).set_period(quota.map(|_| PERIOD_MICROS));
+        cpu.set_cpus(wanted.cpuset.as_deref().map(|list| cpuset(list, &host.online_cpus)).transpose()?);
+        resources.set_cpu(Some(cpu));
+    }
+    if let Some(limit) = wanted.pids_limit {
+        resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(limit)).build()?));
+    }
+    Ok(resources)
+}
+
+/// libcontainer applies these on cgroup v1, and adds the standard devices.
+fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecError> {
+    let all = LinuxDeviceCgroupBuilder::default().allow(input.spec.security.privileged).access("rwm").build();
+    let granted = input.granted.iter().map(|granted| {
+        let (device, rule) = (&granted.device, LinuxDeviceCgroupBuilder::default().allow(true));
+        rule.typ(device.typ())
+            .major(device.major())
+            .minor(device.minor())
+            .access(&granted.permissions)
+            .build()
+    });
+    [all].into_iter().chain(granted).collect()
+}
+
+fn cpuset(list: &str, online: &str) -> Result<String, BundleError> {
+    fn ranges(list: &str) -> impl Iterator<Item = Option<(u32, u32)>> {
+        let ends = list.split(',').map(|range| range.split_once('-').unwrap_or((range, range)));
+        ends.map(|(first, last)| {
+            first.parse().ok().zip(last.parse().ok()).filter(|(first, last)| first <= last)
+        })
+    }
+    let is_online = |(first, last)| ranges(online).flatten().any(|(from, to)| from <= first && last <= to);
+    match online.is_empty() || ranges(list).all(|range| range.is_some_and(is_online)) {
+        true => Ok(list.into()),
+        false => Err(BundleError::NoSuchCpus { wanted: list.into(), online: online.into() }),
+    }
+}

@@ -62,14 +62,12 @@ async fn receive(
     mut pass: impl AsyncFnMut(Vec<u8>) -> bool,
 ) -> Result<(), CommandError> {
     loop {
-        match next(&mut session).await? {
-            ExecFrame::Stdout(bytes) => {
-                if !pass(bytes).await {
-                    return Ok(());
-                }
-            }
-            ExecFrame::Exit(_) => return Ok(()),
-            _ => {}
+        let continues = match next(&mut session).await? {
+            ExecFrame::Stdout(bytes) => pass(bytes).await,
+            frame => !matches!(frame, ExecFrame::Exit(_)),
+        };
+        if !continues {
+            return Ok(());
         }
     }
 }

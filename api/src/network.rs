@@ -47,6 +47,10 @@ pub struct Network {
     pub vni: u32,
     /// Prefix length of each node's block.
     pub block_size: u8,
+    /// Its pods cannot connect to anything outside it.
+    pub is_internal: bool,
+    /// An address at which pods reach their own node, whichever that is.
+    pub gateway: Option<Ipv4Addr>,
 }
 
 impl Network {
@@ -55,7 +59,41 @@ impl Network {
         let block_size = u8::try_from(object.int("/spec/blockSize")).ok()?;
         let vni = u32::try_from(object.int("/spec/vni")).ok()?;
         let fits = (cidr.length()..=SMALLEST_BLOCK).contains(&block_size);
-        fits.then(|| Network { name: object.name().into(), cidr, vni, block_size })
+        let is_internal = object.0["spec"]["internal"] == true;
+        let mut network =
+            Network { name: object.name().into(), cidr, vni, block_size, is_internal, gateway: None };
+        // A block's first address stays with that block's node.
+        let gateway = object.text("/spec/gateway").parse().ok();
+        network.gateway = gateway.filter(|address| fits && !network.is_of_a_node(*address));
+        fits.then_some(network)
+    }
+
+    fn is_of_a_node(&self, address: Ipv4Addr) -> bool {
+        address == overlay(Ipv4Net::around(address, self.block_size))
+    }
+
+    /// Checks that a user may choose this address for a pod.
+    pub fn check_fixed(&self, address: Ipv4Addr) -> Result<(), String> {
+        let Network { name, cidr, .. } = self;
+        let why = match address {
+            _ if name == DEFAULT => {
+                "fixed addresses need a network of your own: create one with 'skein network create --subnet'"
+                    .into()
+            }
+            _ if !cidr.contains(address) => format!("it is outside the subnet {cidr}"),
+            _ if [cidr.address(), cidr.last()].contains(&address) => {
+                format!("it is the first or last address of {cidr}")
+            }
+            _ if self.gateway == Some(address) => "it is the gateway".into(),
+            _ if self.is_of_a_node(address) => {
+                format!(
+                    "the first address of every /{} is reserved for a node: choose another",
+                    self.block_size
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("cannot use address {address} in network {name}: {why}"))
     }
 
     /// The number of nodes that the range has blocks for.
@@ -150,6 +188,18 @@ mod tests {
         assert_eq!(block("172.20.0.0/24", 3, 7).unwrap(), "172.20.0.224/27");
         assert_eq!(block("172.20.0.0/24", 3, 8), None);
         assert_eq!(block("172.20.0.0/24", 9, 8).unwrap(), "172.20.0.128/28");
+    }
+
+    #[test]
+    fn a_fixed_address_may_be_in_any_block_but_not_that_of_a_node() {
+        let of = |gateway| {
+            let spec = serde_json::json!({"cidr": "172.20.0.0/24", "blockSize": 27, "gateway": gateway});
+            Network::of(&Object(serde_json::json!({"metadata": {"name": "n"}, "spec": spec}))).unwrap()
+        };
+        assert_eq!(of("172.20.0.1").gateway, None);
+        let refused =
+            (0..=255).filter(|last| of("172.20.0.254").check_fixed([172, 20, 0, *last].into()).is_err());
+        assert_eq!(Vec::from_iter(refused), [0, 1, 33, 65, 97, 129, 161, 193, 225, 254, 255]);
     }
 
     #[test]

@@ -61,7 +61,7 @@ pub fn classes(cx: &Context<'_>) -> Step {
 /// Creates the object for the default network.
 pub fn network(cx: &Context<'_>) -> Step {
     let mut step = Step::default();
-    let Network { name, cidr, vni, block_size } = cx.network.default_network();
+    let Network { name, cidr, vni, block_size, .. } = cx.network.default_network();
     if cx.cached(&ObjectKey::new(typed::Network::KIND, "", &name)).is_none() {
         let spec = json!({"cidr": cidr.to_string(), "vni": vni, "blockSize": block_size});
         create(cx, typed::Network::KIND, "", json!({"metadata": {"name": name}, "spec": spec}), &mut step);

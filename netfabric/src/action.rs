@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 
 use crate::desired::{NetworkId, NodeName, PodUid, ServiceId};
 use crate::net::{Ipv4Net, LinkName, Mac};
-use crate::observed::{Flow, Frontend, Route};
+use crate::observed::{Flow, Frontend, PodEnd, Route};
 use crate::table::{Chain, Element};
 
 /// The ordered changes of a pass, and the items already known to be impossible to configure.
@@ -58,7 +57,7 @@ pub enum Action {
     /// Remove a forwarding entry.
     DeleteForwarding { link: LinkName, mac: Mac, to: Ipv4Addr },
     /// Create a veth pair with one end in the pod, and configure its address, gateway and default route.
-    AttachPod { link: LinkName, netns: PathBuf, address: Ipv4Addr, mtu: u32 },
+    AttachPod { link: LinkName, end: PodEnd },
     /// One nft transaction.
     Table(Transaction),
     /// Delete tracked connections, so that their next packet is translated again.
@@ -95,8 +94,8 @@ impl Action {
             Self::DeleteForwarding { link, mac, to } => {
                 format!("the forwarding entry for {mac} to {to} on {link} is stale")
             }
-            Self::AttachPod { address, .. } => {
-                format!("the pod's eth0 is missing {address}, its gateway or its routes")
+            Self::AttachPod { end: PodEnd { number, address, .. }, .. } => {
+                format!("the pod's eth{number} is missing {address}, its gateway or its routes")
             }
             Self::Table(transaction) => return transaction.differences(),
             // Tracked connections are transient, so they are not configuration differences.

@@ -1,13 +1,13 @@
 //! The desired state of the node's network, which is the planner's input. The agent builds it from the
 //! cluster's objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::net::Ipv4Net;
+use crate::net::{Ipv4Net, LinkName, Mac};
 use crate::observed::Frontend;
 
 /// The number of a network, used in the names of its device and chains.
@@ -61,7 +61,7 @@ pub struct Desired {
     pub networks: Vec<Network>,
     /// The other nodes. VXLAN traffic from any other address is dropped.
     pub peers: Vec<Peer>,
-    /// The pods of this node.
+    /// The pods of this node, once for each of their interfaces.
     pub pods: Vec<LocalPod>,
     /// The traffic allowed for the pods that a NetworkPolicy selects.
     pub filters: Vec<Filter>,
@@ -117,6 +117,18 @@ pub struct Network {
     pub block: Ipv4Net,
     /// This node's own address in the network, the first of `block`.
     pub overlay: Ipv4Addr,
+    pub options: NetworkOptions,
+}
+
+/// What sets a network apart from the default one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NetworkOptions {
+    /// Its pods open no connections that leave it, and have no host ports.
+    pub is_internal: bool,
+    /// An address that every node has in addition to its own.
+    pub gateway: Option<Ipv4Addr>,
+    /// The addresses that users have chosen, and the nodes of their pods. They may be in any node's block.
+    pub fixed: BTreeMap<Ipv4Addr, NodeName>,
 }
 
 /// Another node of the cluster.
@@ -142,16 +154,36 @@ pub struct PeerNetwork {
     pub overlay: Ipv4Addr,
 }
 
-/// A pod of this node.
+/// A pod of this node in one of its networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalPod {
     pub uid: PodUid,
-    /// An address from this node's block of the pod's network.
+    /// An address from this node's block of the network, or a fixed one.
     pub address: Ipv4Addr,
     /// Its network namespace, as a file to open (`/proc/PID/ns/net` or a bind mount).
     pub netns: PathBuf,
     /// Ports on this node's addresses that are forwarded to the pod.
     pub host_ports: Vec<HostPort>,
+    pub interface: Interface,
+}
+
+/// One of a pod's interfaces. The default route of the one with the lowest number applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Interface {
+    /// The number after `eth`.
+    pub number: u16,
+    /// By default, derived from the address.
+    pub mac: Option<Mac>,
+}
+
+impl LocalPod {
+    /// The host side of the interface.
+    pub(crate) fn link(&self) -> LinkName {
+        match self.interface.number {
+            0 => LinkName::of_pod(&self.uid.0),
+            number => LinkName::of_pod(&format!("{}/{number}", self.uid)),
+        }
+    }
 }
 
 /// Which side opens a connection.

@@ -1,14 +1,16 @@
 //! Cluster DNS, served by every node from its local state.
 //!
-//! `records` resolves cluster names, `forward` sends all other queries upstream, and `server` implements the
+//! `records` resolves cluster names, `client` combines them for one pod, `forward` sends all other queries upstream, and `server` implements the
 //! protocol.
 
+mod client;
 mod forward;
 mod listen;
 mod quota;
 pub(crate) mod records;
 mod server;
 
+pub use client::{Client, Upstream};
 pub use records::{NamedEndpoint, NamedPod, NamedPort, NamedService, Records, ServiceAddresses};
 pub use server::{DnsServer, ServeError, Sockets, responses};
 

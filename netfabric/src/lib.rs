@@ -27,8 +27,8 @@ pub(crate) mod table;
 pub use action::{Condition, Failure, Reason, Report, Subject};
 pub use desired::{
     Allowed, Balancer, ChecksumOffload, Desired, Direction, DnsAddresses, Endpoint, Filter, HostPort,
-    LocalNode, LocalPod, Network, NetworkId, NodeName, Peer, PeerNetwork, PodUid, Protocol, Service,
-    ServiceId, ServicePort, Traffic,
+    Interface, LocalNode, LocalPod, Network, NetworkId, NetworkOptions, NodeName, Peer, PeerNetwork, PodUid,
+    Protocol, Service, ServiceId, ServicePort, Traffic,
 };
 pub use fabric::{Fabric, FabricConfig, OpenError, ResetError};
 pub use firewall::Hook;

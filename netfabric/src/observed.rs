@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use crate::action::{Action, Transaction};
-use crate::desired::{Desired, Endpoint, Protocol};
+use crate::desired::{Desired, Endpoint, LocalPod, Network, Protocol};
 use crate::net::{Ipv4Net, LinkName, Mac};
 use crate::table::{Element, RuleId};
 
@@ -100,8 +100,34 @@ pub enum Route {
 pub struct PodEnd {
     /// The namespace in which it was looked up.
     pub netns: PathBuf,
+    pub number: u16,
+    pub mac: Mac,
     pub address: Ipv4Addr,
     pub mtu: u32,
+    /// The metric of its routes.
+    pub metric: u32,
+    /// Its network's range, if another interface's default route could take precedence.
+    pub range: Option<Ipv4Net>,
+}
+
+impl PodEnd {
+    pub fn name(&self) -> String {
+        format!("eth{}", self.number)
+    }
+
+    pub fn of(pod: &LocalPod, network: &Network, mtu: u32) -> Self {
+        // The default route of an internal network is the last resort. It leads to DNS and Services.
+        let metric = u32::from(pod.interface.number) + (u32::from(network.options.is_internal) << u16::BITS);
+        Self {
+            netns: pod.netns.clone(),
+            number: pod.interface.number,
+            mac: pod.interface.mac.unwrap_or(Mac::of_pod(pod.address)),
+            address: pod.address,
+            mtu,
+            metric,
+            range: (metric > 0).then_some(network.cidr),
+        }
+    }
 }
 
 /// Our nft table.
@@ -200,10 +226,10 @@ impl Observed {
             Action::DeleteNeighbour { link, address } => drop(self.neighbours.remove(&(link, address))),
             Action::PutForwarding { link, mac, to } => drop(self.forwarding.insert((link, mac), to)),
             Action::DeleteForwarding { link, mac, .. } => drop(self.forwarding.remove(&(link, mac))),
-            Action::AttachPod { link, netns, address, mtu } => {
-                let host = Link { mac: Mac::GATEWAY, mtu, up: true, kind: LinkKind::Veth };
+            Action::AttachPod { link, end } => {
+                let host = Link { mac: Mac::GATEWAY, mtu: end.mtu, up: true, kind: LinkKind::Veth };
                 self.links.insert(link.clone(), host);
-                self.pods.insert(link, PodEnd { netns, address, mtu });
+                self.pods.insert(link, end);
             }
             Action::Table(transaction) => self.absorb_transaction(transaction),
             Action::Forget { flows, dead } => {

@@ -76,7 +76,7 @@ impl Namespace {
     /// Like build steps, test pods are exempt from NetworkPolicies.
     fn pod(&self, name: &str, address: Ipv4Addr, host_ports: Vec<HostPort>) -> LocalPod {
         let uid = format!("{BUILD_STEP}doctor-{name}").as_str().into();
-        LocalPod { uid, address, netns: self.path(), host_ports }
+        LocalPod { uid, address, netns: self.path(), host_ports, interface: Default::default() }
     }
 }
 

@@ -1,28 +1,29 @@
 //! Builds the cluster DNS records from the local state, for the DNS server in `netfabric`.
 
+mod pods;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::network::{self, ClusterNetwork, Network};
 use api::reference::OWN_REGISTRY;
-use api::{Object, containers, typed};
-use netfabric::dns::{
-    DnsServer, NamedEndpoint, NamedPod, NamedPort, NamedService, Records, SERVER, ServiceAddresses,
-};
-use netfabric::{Ipv4Net, Protocol};
-use raft_store::View;
+use api::{Object, typed};
+use netfabric::Protocol;
+use netfabric::dns::{DnsServer, NamedEndpoint, NamedPort, NamedService, Records, SERVER, ServiceAddresses};
+use raft_store::{Revision, View};
 use tokio::sync::watch;
 use tracing::warn;
 
 use crate::cluster::Cluster;
+use crate::node::fabric::FabricHandle;
 use crate::node::fabric::networks::{NetworkChoice, Networks};
 use crate::node::fabric::services::{address, is_ready, port_number, service_key, unready};
-use crate::node::{has_ended, resolv_conf};
+use crate::node::resolv_conf;
 use crate::store::object_cache::{Key, ObjectCache};
 
 /// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
@@ -30,17 +31,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Serves DNS at this node's addresses until the process ends.
-pub async fn run(cluster: Arc<Cluster>) {
+pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
     // Clients would trust answers from a stale or empty state.
     cluster.store.startup_view().await;
-    let kinds = [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND];
+    let kinds =
+        [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND, typed::NetworkPolicy::KIND];
     let mut changes = cluster.store.subscribe().kinds(&kinds).kinds(&Networks::KINDS);
     let own @ [local, _] = cluster.network().dns_addresses();
     let mut names = Names::new(*cluster.network());
+    (names.node, names.run) = (cluster.name().into(), cluster.config.run.clone());
     names.follow(&changes.view());
     let (sender, records) = watch::channel(Arc::new(names.records().with_search(&search_domains())));
     let mut forwarders = upstreams(&cluster.config.upstream_dns, own);
     let mut server = DnsServer::new(records, forwarders.clone(), local);
+    fabric.named.send_replace(names.revision);
     let (mut ticks, mut logged) = (tokio::time::interval(CHECK_INTERVAL), None);
     loop {
         tokio::select! {
@@ -48,10 +52,14 @@ pub async fn run(cluster: Arc<Cluster>) {
                 Ok(()) if names.follow(&changes.view()) => {
                     let began = crate::clock::monotonic();
                     sender.send_replace(Arc::new(names.records().with_search(&search_domains())));
+                    fabric.named.send_replace(names.revision);
                     // Limits the updates to a quarter of a core.
                     tokio::time::sleep((crate::clock::monotonic() - began) * 3).await;
                 }
-                Ok(()) => continue,
+                Ok(()) => {
+                    fabric.named.send_replace(names.revision);
+                    continue;
+                }
                 Err(_) => return,
             },
             _ = ticks.tick() => {
@@ -98,7 +106,13 @@ struct Names {
     /// Without their endpoints, which are in the slices.
     services: ObjectCache<(NamedService, NetworkChoice)>,
     slices: ObjectCache<Slice>,
-    pods: ObjectCache<NamedPod>,
+    pods: ObjectCache<pods::Pod>,
+    /// The namespace of each NetworkPolicy.
+    policies: ObjectCache<String>,
+    /// This node's name and run directory.
+    node: String,
+    run: PathBuf,
+    revision: Revision,
 }
 
 /// A slice's endpoints.
@@ -118,7 +132,11 @@ impl Names {
                 Some((named_service(service)?, NetworkChoice::of(service)))
             }),
             slices: ObjectCache::of(typed::EndpointSlice::KIND, named_slice),
-            pods: ObjectCache::of(typed::Pod::KIND, move |pod| named_pod(pod, settings.pod_cidr)),
+            pods: ObjectCache::of(typed::Pod::KIND, move |pod| pods::of(pod, &settings)),
+            policies: ObjectCache::of(typed::NetworkPolicy::KIND, |policy| Some(policy.namespace().into())),
+            node: String::new(),
+            run: PathBuf::new(),
+            revision: Revision(0),
         }
     }
 
@@ -127,6 +145,8 @@ impl Names {
         let mut differs = self.networks.follow(view);
         self.services.follow(view, |_, _, _| differs = true);
         self.pods.follow(view, |_, _, _| differs = true);
+        self.revision = view.revision();
+        self.policies.follow(view, |_, _, _| differs = true);
         self.slices.follow(view, |_, _, _| differs = true);
         differs
     }
@@ -141,17 +161,22 @@ impl Names {
         let mut all = self.networks.all().map(|network| {
             let own = services.iter().filter(|(_, home)| home.is_none_or(|home| home == network));
             // Pods on the host's network belong to the default network.
-            let pods = self.pods.all().filter(|pod| match network.name.as_str() {
+            let pods = self.pods.all().flat_map(|pod| &pod.named).filter(|pod| match network.name.as_str() {
                 network::DEFAULT => !self.networks.is_apart(pod.address, network),
                 _ => network.cidr.contains(pod.address),
             });
-            let records = Records::build(&network.name, own.map(|(service, _)| service), pods);
+            let records = Records::build(&network.name, own.map(|(service, _)| service), pods)
+                .with_internal(network.is_internal);
             (
                 network.cidr,
                 records.with_name(registry, &servers).with_name(SERVER, &servers).with_ranges(ranges.clone()),
             )
         });
-        all.next().map(|(_, records)| records).unwrap_or_default().beside(all.collect())
+        let has_policies = &|namespace: &str| self.policies.all().any(|one| one == namespace);
+        let Names { node, run, settings, networks, .. } = self;
+        let server = pods::Server { node, run, settings, networks, has_policies };
+        let clients = self.pods.all().flat_map(|pod| pod.clients(&server)).collect();
+        all.next().map(|(_, records)| records).unwrap_or_default().beside(all.collect()).with_clients(clients)
     }
 
     /// The Services with their endpoints, each with its network unless it is in all of them.
@@ -214,23 +239,4 @@ fn named_slice(object: &Object) -> Option<Slice> {
         Some(NamedEndpoint { address: address(endpoint)?, hostname, ports: ports.clone() })
     });
     Some(Slice { service: service_key(object)?, endpoints: endpoints.collect(), unready: unready(object) })
-}
-
-fn named_pod(pod: &Object, default_range: Ipv4Net) -> Option<NamedPod> {
-    let fields = typed::Pod::of(pod);
-    let address = fields.status().pod_ip().parse().ok()?;
-    // In the default network pods have the names that Kubernetes gives them, and no more.
-    let is_named = containers::is(pod, containers::CONTAINER) || !default_range.contains(address);
-    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
-    let own = [containers::said(pod, containers::NAME).unwrap_or(pod.name()), hostname]
-        .into_iter()
-        .filter(|_| is_named);
-    let names = own
-        .chain(network::aliases(pod))
-        .filter(|name| network::is_name(name) && !fields.spec().host_network());
-    (!has_ended(fields)).then(|| NamedPod {
-        namespace: pod.namespace().into(),
-        address,
-        names: names.map(str::to_lowercase).collect(),
-    })
 }

@@ -5,6 +5,7 @@
 //! endpoints that this node can reach.
 
 pub(crate) mod draining;
+pub(crate) mod fixed;
 mod holding;
 pub(crate) mod networks;
 pub(crate) mod paths;
@@ -16,15 +17,15 @@ pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::network::{ClusterNetwork, overlay};
 use api::typed::{EndpointSlice, NetworkPolicy, Node, Pod, Service};
 use netfabric::{
-    ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Ipv4Net, LocalNode,
-    LocalPod, Network, Peer, PeerNetwork, Protocol, Reason, Subject,
+    ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Interface, Ipv4Net,
+    LocalNode, LocalPod, Network, NetworkOptions, Peer, PeerNetwork, Protocol, Reason, Subject,
 };
 use raft_store::{NodeId, Revision, View};
 use runtime::spec::{PodSpec, PortProtocol};
@@ -46,6 +47,13 @@ const HOST_NAME_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 /// The prefix of the UIDs of build steps. They are not pods, and no policy selects them.
 pub const BUILD_STEP: &str = "build-";
 
+/// One of a local pod's addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    pub address: Ipv4Addr,
+    pub interface: Interface,
+}
+
 /// Attaching a pod failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FabricError {
@@ -56,7 +64,7 @@ pub enum FabricError {
 }
 
 enum Command {
-    Attach(LocalPod, oneshot::Sender<Result<(), FabricError>>),
+    Attach(String, Vec<LocalPod>, oneshot::Sender<Result<(), FabricError>>),
     Detach(String, oneshot::Sender<()>),
     Check(oneshot::Sender<Vec<String>>),
 }
@@ -71,6 +79,8 @@ pub struct FabricHandle {
     pub published: watch::Receiver<BTreeSet<Ipv4Addr>>,
     /// The newest revision that this node's rules are known to reflect.
     applied: watch::Receiver<Revision>,
+    /// The same for its DNS records.
+    pub(super) named: watch::Sender<Revision>,
     /// Makes the driver read the newest view, even if none of its keys has changed.
     refresh: Arc<Notify>,
     store: Store,
@@ -85,10 +95,20 @@ impl FabricHandle {
         applied.wait_for(|applied| *applied >= revision).await.is_ok()
     }
 
-    /// Attaches a pod; returns when its network works.
+    /// Waits until this node's DNS records reflect the revision, which must be that of a pod.
+    pub async fn named(&self, revision: Revision) {
+        let _ = self.named.subscribe().wait_for(|named| *named >= revision).await;
+    }
+
+    /// Attaches a pod with one interface; returns when its network works.
     pub async fn attach(&self, pod: LocalPod) -> Result<(), FabricError> {
+        self.attach_all(&pod.uid.0.clone(), vec![pod]).await
+    }
+
+    /// Gives a pod exactly these interfaces. Those that it already has are not disturbed.
+    pub async fn attach_all(&self, uid: &str, interfaces: Vec<LocalPod>) -> Result<(), FabricError> {
         let (reply, answer) = oneshot::channel();
-        self.commands.send(Command::Attach(pod, reply)).map_err(|_| FabricError::Ended)?;
+        self.commands.send(Command::Attach(uid.into(), interfaces, reply)).map_err(|_| FabricError::Ended)?;
         answer.await.map_err(|_| FabricError::Ended)?
     }
 
@@ -133,17 +153,33 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (conditions, watching) = watch::channel(Vec::new());
     let (published, addresses) = watch::channel(BTreeSet::new());
     let (applied, follows) = watch::channel(Revision(0));
-    let pods = sources.pods.iter().map(|pod| (pod.uid.0.clone(), pod.clone())).collect();
+    let mut pods: BTreeMap<String, Vec<LocalPod>> = BTreeMap::new();
+    sources.pods.iter().for_each(|pod| pods.entry(pod.uid.0.clone()).or_default().push(pod.clone()));
     let (store, refresh) = (sources.store.clone(), Arc::new(Notify::new()));
     let kinds = [Node::KIND, Service::KIND, EndpointSlice::KIND, NetworkPolicy::KIND, Pod::KIND];
-    let changes = store.subscribe().prefix(roster::PREFIX).kinds(&kinds).kinds(&networks::Networks::KINDS);
+    let changes = store
+        .subscribe()
+        .prefix(roster::PREFIX)
+        .prefix(fixed::PREFIX)
+        .kinds(&kinds)
+        .kinds(&networks::Networks::KINDS);
     let (known, failed) = (NetworkState::new(sources.settings.clone()), Vec::new());
     let (held_sender, held) = watch::channel(None);
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
+    spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
     let driver =
         Driver { fabric, sources, held, changes, known, pods, conditions, published, applied, failed };
     spawn(driver.run(receiver, refresh.clone()));
-    FabricHandle { commands, conditions: watching, published: addresses, applied: follows, refresh, store }
+    let named = watch::Sender::new(Revision(0));
+    FabricHandle {
+        commands,
+        conditions: watching,
+        published: addresses,
+        applied: follows,
+        named,
+        refresh,
+        store,
+    }
 }
 
 struct Driver {
@@ -153,7 +189,7 @@ struct Driver {
     known: NetworkState,
     /// The load balancer addresses that this node holds, once they are known.
     held: watch::Receiver<Option<holding::Addresses>>,
-    pods: BTreeMap<String, LocalPod>,
+    pods: BTreeMap<String, Vec<LocalPod>>,
     conditions: watch::Sender<Vec<Condition>>,
     published: watch::Sender<BTreeSet<Ipv4Addr>>,
     applied: watch::Sender<Revision>,
@@ -207,9 +243,8 @@ impl Driver {
             let (mut detached, mut checks) = (Vec::new(), Vec::new());
             for command in waiting {
                 match command {
-                    Command::Attach(pod, reply) => {
-                        let uid = pod.uid.0.clone();
-                        self.pods.insert(uid.clone(), pod);
+                    Command::Attach(uid, interfaces, reply) => {
+                        self.pods.insert(uid.clone(), interfaces);
                         replies.push((uid, reply));
                     }
                     Command::Detach(uid, reply) => {
@@ -293,7 +328,7 @@ impl Driver {
 
     fn desired(&mut self) -> Desired {
         let suspects = self.sources.avoided.borrow_and_update().clone();
-        let pods = self.pods.values().cloned().collect();
+        let pods = self.pods.values().flatten().cloned().collect();
         let mut desired = self.known.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
         if *self.sources.removed.borrow_and_update() {
             desired.services.clear();
@@ -317,6 +352,7 @@ struct NetworkState {
     revision: Revision,
     listed: PrefixChanges,
     members: Vec<Member>,
+    fixed: BTreeMap<Ipv4Addr, String>,
     /// The unhealthy nodes.
     unhealthy: ObjectCache<(String, Health)>,
     services: Services,
@@ -327,7 +363,8 @@ impl NetworkState {
     fn new(settings: Settings) -> NetworkState {
         NetworkState {
             revision: Revision(0),
-            listed: PrefixChanges::below([roster::PREFIX]),
+            listed: PrefixChanges::below([roster::PREFIX, fixed::PREFIX]),
+            fixed: BTreeMap::new(),
             members: Vec::new(),
             unhealthy: ObjectCache::of(Node::KIND, |node| {
                 Some((node.name().to_string(), Health::of(node)))
@@ -344,7 +381,7 @@ impl NetworkState {
         self.revision = view.revision();
         let mut differs = self.listed.has_changed(view);
         if differs {
-            self.members = in_view(view);
+            (self.members, self.fixed) = (in_view(view), fixed::all(view));
         }
         self.unhealthy.follow(view, |_, _, _| differs = true);
         differs |= self.policies.follow(view);
@@ -380,6 +417,8 @@ impl NetworkState {
         };
         let own = networks.all().filter_map(|network| {
             let PeerNetwork { id, block, overlay } = part(network, me)?;
+            let fixed = self.fixed.range(network.cidr.address()..=network.cidr.last());
+            let fixed = fixed.map(|(address, node)| (*address, node.as_str().into())).collect();
             Some(Network {
                 id,
                 name: network.name.clone(),
@@ -387,6 +426,7 @@ impl NetworkState {
                 vni: network.vni,
                 block,
                 overlay,
+                options: NetworkOptions { is_internal: network.is_internal, gateway: network.gateway, fixed },
             })
         });
         let dead = members.iter().filter(|member| out.dead.contains(&member.name));
@@ -431,7 +471,20 @@ fn part(network: &api::network::Network, member: &Member) -> Option<PeerNetwork>
     Some(PeerNetwork { id: networks::id(network), block, overlay: overlay(block) })
 }
 
-/// A local pod, as its sandbox was created.
+/// A local pod's interfaces. Its host ports lead to the first.
+pub fn local_pods(spec: &PodSpec, leases: &[Lease], netns: &Path) -> Vec<LocalPod> {
+    let all = leases.iter().enumerate().map(|(index, Lease { address, interface })| {
+        let pod = local_pod(spec, *address, netns.into());
+        LocalPod {
+            interface: *interface,
+            host_ports: if index == 0 { pod.host_ports } else { Vec::new() },
+            ..pod
+        }
+    });
+    all.collect()
+}
+
+/// A local pod with one interface, as its sandbox was created.
 pub fn local_pod(spec: &PodSpec, address: Ipv4Addr, netns: PathBuf) -> LocalPod {
     let host_ports = spec.port_mappings.iter().map(|mapping| HostPort {
         protocol: match mapping.protocol {
@@ -443,5 +496,5 @@ pub fn local_pod(spec: &PodSpec, address: Ipv4Addr, netns: PathBuf) -> LocalPod 
         address: mapping.host_address,
     });
     let host_ports = host_ports.collect();
-    LocalPod { uid: spec.uid.as_str().into(), address, netns, host_ports }
+    LocalPod { uid: spec.uid.as_str().into(), address, netns, host_ports, interface: Interface::default() }
 }

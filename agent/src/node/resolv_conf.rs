@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api::typed::{PodDNSConfig, PodSpec};
 use runtime::spec::DnsConfig;
 
 /// musl ignores a `search` line of more than 255 characters.
@@ -45,4 +46,43 @@ pub fn inherit_search(search: &mut Vec<String>, node: Vec<String>) {
 /// Whether a pod with its own network namespace reaches this server. Pods have only IPv4, and their own loopback.
 pub fn is_reachable_from_pods(server: &IpAddr) -> bool {
     server.is_ipv4() && !server.is_loopback() && !server.is_unspecified()
+}
+
+/// Adds a pod's own options, which replace those of the same name.
+pub fn set_options(config: &mut DnsConfig, own: PodDNSConfig<'_>) {
+    for option in own.options() {
+        let name = option.name();
+        config.options.retain(|known| known.split(':').next() != Some(name));
+        config.options.push(option.value().map_or(name.to_string(), |value| format!("{name}:{value}")));
+    }
+}
+
+/// The domains of `--dns-search`, which replace the node's. `.` stands for none.
+pub fn own_search(own: PodDNSConfig<'_>) -> Option<Vec<String>> {
+    let domains = own.searches().map(|domain| domain.trim_end_matches('.').to_lowercase());
+    (!own.searches().is_empty()).then(|| domains.filter(|domain| !domain.is_empty()).collect())
+}
+
+/// The resolv.conf of a Docker-style container. The cluster's server completes its short names and forwards to its
+/// `--dns`, so neither appears here: some resolvers try every entry, and take the first "no such name".
+pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConfig {
+    let own = pod.dns_config();
+    let mut config = DnsConfig {
+        servers: cluster.into(),
+        search: Vec::new(),
+        options: vec!["ndots:0".into(), "timeout:2".into()],
+    };
+    if pod.host_network() {
+        if own.nameservers().is_empty() && own.searches().is_empty() && own.options().is_empty() {
+            // The runtime copies the node's file.
+            return DnsConfig::default();
+        }
+        config = parse(node);
+        if !own.nameservers().is_empty() {
+            config.servers = own.nameservers().filter_map(|text| text.parse().ok()).collect();
+        }
+    }
+    config.search = own_search(own).unwrap_or(config.search);
+    set_options(&mut config, own);
+    config
 }

@@ -8,6 +8,7 @@ mod ingresses;
 mod networks;
 pub(crate) mod pod_security;
 mod priority;
+mod sandbox;
 
 use std::sync::Arc;
 
@@ -71,6 +72,7 @@ impl Objects {
     ) -> Result<TransactionBuilder, ApiError> {
         let Some(caller) = &self.caller else { return Ok(plan) };
         pod_security::check(caller, write)?;
+        sandbox::check(caller, write)?;
         priority::warn(caller, write);
         // A creation compares its namespace anyway.
         if write.old.is_some() && (write.templates().is_some() || write.kind == Service::KIND) {
@@ -108,6 +110,6 @@ pub(super) fn namespace_in(view: &View, name: &str) -> Option<Arc<Object>> {
 }
 
 /// The objects of a kind, in one namespace or in all.
-pub(super) fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
+pub(crate) fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Arc<Object>> {
     view.prefix(keys::prefix(kind, namespace).as_bytes(), None).filter_map(shared_object).collect()
 }

@@ -2,8 +2,10 @@
 //! deletion while in use.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use api::balancer::{self, Range, overlap, range_of};
+use api::containers::sandbox::{self, Sandbox};
 use api::errors::{ApiError, Cause};
 use api::kinds::Kind;
 use api::network::{self, DEFAULT, DEFAULT_VNI, Network};
@@ -13,7 +15,7 @@ use raft_store::{View, version};
 use serde_json::json;
 
 use crate::identity::{roster, stored_network};
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, shared_object};
 
 /// Every allocation of a range writes this key, so that two cannot allocate the same range concurrently.
 const RANGES: &str = "a/ranges";
@@ -35,6 +37,14 @@ pub fn allocate(
     subnets: &[(String, Ipv4Net)],
 ) -> Result<TransactionBuilder, ApiError> {
     let plan = lock_ranges(view)?;
+    let has_gateway = !object.text("/spec/gateway").is_empty();
+    if (has_gateway || object.0["spec"]["internal"] == true) && view.version() < version::CONTAINERS {
+        let why = "--internal and --gateway require all nodes to be upgraded: 'skein cluster status' shows which are not";
+        return Err(ApiError::Unavailable(why.into()));
+    }
+    if has_gateway && object.text("/spec/cidr").is_empty() {
+        return Err(invalid(object, "gateway", "needs a range: specify it with --subnet"));
+    }
     let others = networks(view);
     if others.iter().any(|other| other.name == object.name()) {
         return Err(ApiError::AlreadyExists {
@@ -131,11 +141,35 @@ pub fn own_servers() -> Vec<Ipv4Addr> {
 /// The pods that are in a network, or would be when they start again.
 pub fn users(object: &Object, view: &View) -> Vec<String> {
     let Some(network) = Network::of(object) else { return Vec::new() };
-    let has_address =
-        |pod: &Object| pod.text("/status/podIP").parse().is_ok_and(|ip| network.cidr.contains(ip));
     let names = |object: &Object| network::named_by(object) == Some(&network.name);
-    let pods = all(view, typed::Pod::KIND).filter(|pod| has_address(pod) || names(pod));
+    let pods = all(view, typed::Pod::KIND).filter(|pod| {
+        let has_address = sandbox::addresses(pod).into_iter().any(|address| network.cidr.contains(address));
+        // The status of a stopped container still shows the networks that it has left since.
+        let is_up = !matches!(pod.text("/status/phase"), "Succeeded" | "Failed");
+        match Sandbox::of(pod).unwrap_or_default().networks {
+            Some(all) => all.iter().any(|endpoint| endpoint.network == network.name) || has_address && is_up,
+            None => has_address || names(pod),
+        }
+    });
     pods.chain(all(view, typed::Namespace::KIND).filter(names)).map(title).collect()
+}
+
+/// The pods in its namespace whose network, PID or IPC namespaces a pod joins, directly or through others.
+pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
+    let uids =
+        |pod: &Object| Vec::from_iter(Sandbox::of(pod).unwrap_or_default().neighbours().map(String::from));
+    let (mut wanted, mut found) = (uids(pod), Vec::new());
+    let prefix = keys::prefix(typed::Pod::KIND, Some(pod.namespace()));
+    let entries = view.prefix(prefix.as_bytes(), None).take_while(|_| !wanted.is_empty());
+    let mut others: Vec<Arc<Object>> = entries.filter_map(shared_object).collect();
+    while let Some(uid) = wanted.pop() {
+        if let Some(index) = others.iter().position(|other| other.uid() == uid) {
+            let other = others.swap_remove(index);
+            wanted.extend(uids(&other));
+            found.push(other);
+        }
+    }
+    found
 }
 
 /// The services that have addresses of a pool.

@@ -105,7 +105,14 @@ impl ClusterNetwork {
 
     /// The network of pods that do not name one.
     pub fn default_network(&self) -> Network {
-        Network { name: DEFAULT.into(), cidr: self.pod_cidr, vni: DEFAULT_VNI, block_size: NODE_BLOCK }
+        Network {
+            name: DEFAULT.into(),
+            cidr: self.pod_cidr,
+            vni: DEFAULT_VNI,
+            block_size: NODE_BLOCK,
+            is_internal: false,
+            gateway: None,
+        }
     }
 
     /// The ClusterIP of the `kubernetes` Service.

@@ -38,6 +38,11 @@ pub fn check(network: &Object) -> Vec<Cause> {
         }
         Ok(cidr) => {
             causes.extend(special(&balancer::range_of(cidr)).map(|why| invalid("cidr", &why)));
+            let gateway = network.text("/spec/gateway");
+            let is_inside = |address: std::net::Ipv4Addr| cidr.address() < address && address < cidr.last();
+            if !gateway.is_empty() && !gateway.parse().is_ok_and(is_inside) {
+                causes.push(invalid("gateway", &format!("must be a host address in the subnet {cidr}")));
+            }
             let largest = cidr.length().max(16);
             if !(largest.into()..=SMALLEST_BLOCK.into()).contains(&network.int("/spec/blockSize")) {
                 causes.push(invalid("blockSize", &format!("must be between {largest} and {SMALLEST_BLOCK}")));

@@ -5,11 +5,12 @@
 use std::process::ExitCode;
 
 use api::Object;
-use api::network::{ALIASES, DEFAULT, NAME, NETWORK, Network as Range, is_name};
+use api::network::Network as Range;
 use api::skein_v1::{NetworkCheck, NodeDifferences};
 use clap::{Args, Subcommand};
+use container::labels;
 use hyper::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::template::Template;
 use super::{CommandError, pods, resources};
@@ -20,6 +21,25 @@ use crate::output;
 pub enum Network {
     /// Create an isolated network that spans all nodes. Its containers resolve each other by name.
     Create(Create),
+    /// Connect a container to a network. It keeps running.
+    Connect {
+        #[command(flatten)]
+        member: Member,
+        /// Another name for the container in this network.
+        #[arg(long)]
+        alias: Vec<String>,
+        /// A fixed IPv4 address in the network's subnet.
+        #[arg(long, value_name = "ADDRESS")]
+        ip: Option<String>,
+    },
+    /// Disconnect a container from a network. It keeps running.
+    Disconnect {
+        #[command(flatten)]
+        member: Member,
+        /// Accepted for compatibility; a stopped container can always be disconnected.
+        #[arg(short, long)]
+        force: bool,
+    },
     /// List networks.
     #[command(visible_alias = "list")]
     Ls {
@@ -63,36 +83,72 @@ pub enum Network {
 }
 
 #[derive(Debug, Args)]
+pub struct Member {
+    /// Network name.
+    network: String,
+    /// Container name or ID.
+    container: String,
+    /// Namespace of the container.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+#[derive(Debug, Args)]
 pub struct Create {
     /// Network name.
     name: String,
     /// Subnet in CIDR notation, such as 10.50.0.0/16 [default: a free range].
     #[arg(long)]
     subnet: Option<String>,
+    /// An address in the subnet at which containers reach their node.
+    #[arg(long, value_name = "ADDRESS", requires = "subnet")]
+    gateway: Option<String>,
+    /// Containers cannot connect to anything outside the network.
+    #[arg(long)]
+    internal: bool,
     /// VXLAN network identifier [default: a free one].
     #[arg(long)]
     vni: Option<u32>,
     /// Set a label: KEY=VALUE.
     #[arg(long)]
     label: Vec<String>,
-    /// Network driver; both values create a network that spans all nodes.
-    #[arg(short, long, value_parser = ["overlay", "bridge"])]
+    /// Network driver, bridge or overlay; both create a network that spans all nodes.
+    #[arg(short, long)]
     driver: Option<String>,
     #[arg(long, hide = true)]
     attachable: bool,
+    #[arg(long, hide = true)]
+    ipv6: bool,
+    #[arg(long, hide = true)]
+    ip_range: Option<String>,
+    #[arg(short, long, hide = true)]
+    opt: Vec<String>,
 }
 
 impl Network {
     pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
         match self {
             Network::Create(create) => create.run(client).await?,
+            Network::Connect { member, alias, ip } => {
+                rewire(
+                    client,
+                    member,
+                    "connect",
+                    json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}}),
+                )
+                .await?
+            }
+            Network::Disconnect { member, force: _ } => {
+                rewire(client, member, "disconnect", Value::Null).await?
+            }
             Network::Ls { quiet, filter, format } => {
                 list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
             }
             Network::Inspect { names, format } => {
                 let (all, pods) =
                     (resources::all(client, "networks").await?, resources::all(client, "pods").await?);
-                let found = names.iter().map(|name| Ok(described(find(&all, name)?, &pods)));
+                let found =
+                    names.iter().map(|name| Ok(container::network::inspect(find(&all, name)?, &pods)));
                 let found = found.collect::<Result<Vec<Value>, CommandError>>()?;
                 match format.filter(|format| format != "json") {
                     Some(format) => fill(&format, &found)?,
@@ -124,12 +180,15 @@ impl Network {
 
 impl Create {
     async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let pairs = self.label.iter().map(|label| label.split_once('=').unwrap_or((label, "")));
-        let labels: Map<String, Value> = pairs.map(|(key, value)| (key.into(), json!(value))).collect();
-        let given = [("cidr", json!(self.subnet)), ("vni", json!(self.vni))];
-        let spec: Value = given.into_iter().filter(|(_, value)| !value.is_null()).collect();
-        let body = json!({"metadata": {"name": self.name, "labels": labels}, "spec": spec}).to_string();
-        let path = resources::kind("networks")?.path(None);
+        let config = json!({"Subnet": self.subnet, "Gateway": self.gateway, "IPRange": self.ip_range});
+        let request = json!({
+            "Name": self.name, "Driver": self.driver, "Internal": self.internal, "EnableIPv6": self.ipv6, "VNI": self.vni,
+            "IPAM": {"Config": [config]}, "Labels": labels::parse(&self.label), "Options": labels::parse(&self.opt),
+        });
+        let (network, warnings) = container::network::create(request).map_err(CommandError::Usage)?;
+        warnings.iter().for_each(|warning| output::warn(warning));
+        let body = network.0.to_string();
+        let path = format!("{}?fieldValidation=Strict", resources::kind("networks")?.path(None));
         let made =
             Object(client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value);
         if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
@@ -144,43 +203,18 @@ impl Create {
     }
 }
 
-/// Assigns a new pod to the network that `--network` selects, with these aliases.
-pub async fn place(
-    client: &Client,
-    pod: &mut Value,
-    word: Option<&str>,
-    aliases: &[String],
-) -> Result<(), CommandError> {
-    if let Some(wrong) = aliases.iter().find(|alias| !is_name(alias)) {
-        return Err(CommandError::Usage(format!("--network-alias {wrong:?} {NAME}")));
-    }
-    if !aliases.is_empty() {
-        pod["metadata"]["annotations"][ALIASES] = json!(aliases.join(","));
-    }
-    pod["metadata"]["annotations"][NETWORK] = match word {
-        None | Some("host") => return Ok(()),
-        Some("bridge" | DEFAULT) => json!(DEFAULT),
-        Some(word) if word == "none" || word.starts_with("container:") => {
-            let instead =
-                "'skein network create NAME' creates a network that is isolated from other containers";
-            return Err(CommandError::Usage(format!("--network {word} is not supported: {instead}")));
-        }
-        Some(word) => match super::if_allowed(resources::all(client, "networks").await)? {
-            Some(all) => json!(find(&all, word)?.name()),
-            None => json!(word),
-        },
-    };
-    Ok(())
+fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, CommandError> {
+    container::network::find(all, word).map_err(CommandError::NotFound)
 }
 
-/// Finds a network by name, or by its ID as shown in lists.
-fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, CommandError> {
-    let by_id = || all.iter().find(|network| word.len() >= 12 && pods::id(&network.0).starts_with(word));
-    all.iter().find(|network| network.name() == word).or_else(by_id).ok_or_else(|| {
-        CommandError::NotFound(format!(
-            "network {word} not found: list networks with 'skein network ls', or create it with 'skein network create {word}'"
-        ))
-    })
+/// Asks the agent to connect or disconnect a container.
+async fn rewire(client: &Client, member: Member, verb: &str, settings: Value) -> Result<(), CommandError> {
+    let pod = Object(pods::found(client, &member.namespace, &member.container).await?);
+    let path = format!("/skein/v1/containers/{}/{}/{verb}", pod.namespace(), pod.name());
+    let body = json!({"Network": member.network, "EndpointConfig": settings}).to_string();
+    let answer = client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
+    answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
+    Ok(())
 }
 
 async fn list(client: &Client, filters: &[String], format: Option<String>) -> Result<(), CommandError> {
@@ -188,8 +222,10 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
     for filter in filters {
         match filter.splitn(3, '=').collect::<Vec<_>>()[..] {
             ["name", part] => all.retain(|network| format!("^{}$", network.name()).contains(part)),
-            ["label", key] => all.retain(|network| network.label(key).is_some()),
-            ["label", key, value] => all.retain(|network| network.label(key) == Some(value)),
+            ["label", key] => all.retain(|network| labels::of(&network.0).contains_key(key)),
+            ["label", key, value] => {
+                all.retain(|network| labels::of(&network.0).get(key).is_some_and(|found| found == value))
+            }
             _ => return Err(CommandError::Usage(format!("invalid --filter {filter:?}: use name or label"))),
         }
     }
@@ -211,26 +247,6 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
 fn fill(format: &str, all: &[Value]) -> Result<(), CommandError> {
     let template = Template::parse(if format == "json" { "{{json .}}" } else { format })?;
     all.iter().try_for_each(|one| template.fill(one).map(|line| println!("{line}")))
-}
-
-fn described(network: &Object, pods: &[Object]) -> Value {
-    let cidr = Range::of(network).map(|range| range.cidr);
-    let running = pods.iter().filter(|pod| !matches!(pod.text("/status/phase"), "Succeeded" | "Failed"));
-    let containers = running.filter_map(|pod| {
-        let cidr = cidr?;
-        let address = pod.text("/status/podIP").parse().ok().filter(|address| cidr.contains(*address))?;
-        let shown = json!({
-            "Name": pod.annotation(api::containers::NAME).unwrap_or(pod.name()), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
-            "IPv4Address": format!("{address}/{}", cidr.length()),
-        });
-        Some((pods::id(&pod.0), shown))
-    });
-    json!({
-        "Name": network.name(), "Id": pods::id(&network.0), "Created": network.text("/metadata/creationTimestamp"),
-        "Scope": "cluster", "Driver": "overlay", "EnableIPv6": false, "Internal": false, "Attachable": true,
-        "IPAM": {"Driver": "default", "Config": [{"Subnet": network.text("/spec/cidr")}]}, "VNI": network.int("/spec/vni"),
-        "Containers": containers.collect::<Value>(), "Labels": network.labels().cloned().unwrap_or_default(),
-    })
 }
 
 /// The agent determines which networks are in use.

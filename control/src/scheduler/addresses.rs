@@ -1,6 +1,7 @@
 //! Checks whether a node has a free pod address in its block of a pod's network.
 
 use api::Object;
+use api::containers::sandbox::Sandbox;
 use api::network::{self, DEFAULT, Network};
 use api::prefix::Ipv4Net;
 use api::typed::{self, Namespace, Node, Pod};
@@ -15,17 +16,16 @@ const RESERVED: usize = 3;
 
 pub const NO_FREE_ADDRESS: &str = "node(s) had no free address in the pod's network";
 
-/// The name of the network from which a pod gets its address.
-fn network_name<'a>(cache: &'a Cache, pod: &'a Object) -> Option<&'a str> {
-    let namespace_network =
-        || network::named_by(&cache.get(&ObjectKey::new(Namespace::KIND, "", pod.namespace()))?.object);
-    let uses_network = !Pod::of(pod).spec().host_network();
-    uses_network.then(|| network::named_by(pod).or_else(namespace_network).unwrap_or(DEFAULT))
+/// The name of the network from which a pod gets its first address.
+fn network_name(cache: &Cache, pod: &Object) -> Option<String> {
+    let namespace = cache.get(&ObjectKey::new(Namespace::KIND, "", pod.namespace()));
+    let usual = namespace.and_then(|namespace| network::named_by(&namespace.object)).unwrap_or(DEFAULT);
+    Some(Sandbox::of(pod).ok()?.endpoints(pod, usual).into_iter().next()?.network)
 }
 
 /// `None` if the pod needs no address, or if its network is missing, which its node reports.
 pub fn network_of(cx: &Context<'_>, pod: &Object) -> Option<Network> {
-    match network_name(cx.cache, pod)? {
+    match network_name(cx.cache, pod)?.as_str() {
         DEFAULT => Some(cx.network.default_network()),
         name => Network::of(&cx.cache.get(&ObjectKey::new(typed::Network::KIND, "", name))?.object),
     }
@@ -55,7 +55,7 @@ impl Pass<'_> {
         let users =
             running.chain(placed).filter(|cached| match Pod::of(&cached.object).status().pod_ip().parse() {
                 Ok(address) => network.cidr.contains(address),
-                Err(_) => network_name(cache, &cached.object) == Some(&network.name),
+                Err(_) => network_name(cache, &cached.object).as_ref() == Some(&network.name),
             });
         users.count() >= capacity
     }

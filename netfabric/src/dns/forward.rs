@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use hickory_proto::op::{Edns, Header, Message, Query, ResponseCode};
 use hickory_proto::rr::{RData, Record};
 use hickory_proto::serialize::binary::BinDecodable;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::{Instant, timeout};
 
 use super::quota::Quota;
@@ -69,7 +70,7 @@ impl Forwarder {
         let _permit = IN_FLIGHT.acquire(client)?;
         let upstreams = self.state().upstreams.clone();
         for upstream in upstreams {
-            match exchange(upstream, query).await {
+            match exchange(upstream, None, query).await {
                 Ok(reply) if matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) => {
                     self.state().keep(key, reply.clone(), now());
                     return Some(reply);
@@ -85,6 +86,40 @@ impl Forwarder {
         }
         None
     }
+}
+
+/// Queries a client's own servers in order. Nothing is cached, since their addresses mean something only to it.
+pub async fn ask_own(
+    client: IpAddr,
+    servers: &[SocketAddr],
+    netns: Option<&Path>,
+    query: &Query,
+) -> Option<Forwarded> {
+    let _permit = IN_FLIGHT.acquire(client)?;
+    for server in servers {
+        match exchange(*server, netns, query).await {
+            Ok(reply) if matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) => {
+                return Some(reply);
+            }
+            Ok(reply) => {
+                tracing::debug!(%client, %server, code = %reply.code, "a container's DNS server failed")
+            }
+            Err(error) => {
+                tracing::debug!(%client, %server, %error, "a container's DNS server is unreachable")
+            }
+        }
+    }
+    None
+}
+
+/// Creates a socket, which stays in the network namespace that it was created in.
+async fn open<T: Send + 'static>(
+    netns: Option<&Path>,
+    create: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let Some(netns) = netns.map(Path::to_owned) else { return create() };
+    #[expect(clippy::disallowed_methods, reason = "driver: awaited here")]
+    tokio::task::spawn_blocking(move || crate::inside(&netns, create)).await?
 }
 
 impl State {
@@ -124,7 +159,7 @@ fn now() -> Instant {
 }
 
 /// One query to one server: over UDP, and over TCP if the response is truncated.
-async fn exchange(upstream: SocketAddr, query: &Query) -> io::Result<Forwarded> {
+async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> io::Result<Forwarded> {
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(query.clone());
@@ -132,17 +167,17 @@ async fn exchange(upstream: SocketAddr, query: &Query) -> io::Result<Forwarded> 
     question.edns.insert(Edns::new()).set_max_payload(super::UDP_PAYLOAD);
     let bytes = question.to_vec().map_err(io::Error::other)?;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let mut reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, question.metadata.id, query, &bytes))
+    let mut reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, question.metadata.id, query, &bytes))
         .await
         .map_err(late)??;
     // The server does not support EDNS.
     if reply.metadata.response_code == ResponseCode::FormErr {
-        reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, question.metadata.id, query, &plain))
+        reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, question.metadata.id, query, &plain))
             .await
             .map_err(late)??;
     }
     if reply.metadata.truncation {
-        reply = timeout(UPSTREAM_TIMEOUT, by_tcp(upstream, &plain)).await.map_err(late)??;
+        reply = timeout(UPSTREAM_TIMEOUT, by_tcp(upstream, netns, &plain)).await.map_err(late)??;
     }
     Ok(Forwarded {
         code: reply.metadata.response_code,
@@ -151,12 +186,20 @@ async fn exchange(upstream: SocketAddr, query: &Query) -> io::Result<Forwarded> 
     })
 }
 
-async fn by_udp(upstream: SocketAddr, id: u16, query: &Query, bytes: &[u8]) -> io::Result<Message> {
+async fn by_udp(
+    upstream: SocketAddr,
+    netns: Option<&Path>,
+    id: u16,
+    query: &Query,
+    bytes: &[u8],
+) -> io::Result<Message> {
     let any: SocketAddr = match upstream {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
     };
-    let socket = UdpSocket::bind(any).await?;
+    let socket = open(netns, move || std::net::UdpSocket::bind(any)).await?;
+    socket.set_nonblocking(true)?;
+    let socket = UdpSocket::from_std(socket)?;
     socket.connect(upstream).await?;
     socket.send(bytes).await?;
     let mut buffer = vec![0; 4096];
@@ -181,8 +224,9 @@ fn parse_datagram(bytes: &[u8]) -> Option<Message> {
     })
 }
 
-async fn by_tcp(upstream: SocketAddr, bytes: &[u8]) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(upstream).await?;
+async fn by_tcp(upstream: SocketAddr, netns: Option<&Path>, bytes: &[u8]) -> io::Result<Message> {
+    let create = if upstream.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+    let mut stream = open(netns, create).await?.connect(upstream).await?;
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
     framed.extend_from_slice(bytes);
     stream.write_all(&framed).await?;
@@ -220,7 +264,8 @@ mod tests {
             stream
         };
         let query = Query::query(name.clone(), RecordType::A);
-        let (reply, _stream) = tokio::join!(exchange(address, &query), timeout(UPSTREAM_TIMEOUT, upstream));
+        let (reply, _stream) =
+            tokio::join!(exchange(address, None, &query), timeout(UPSTREAM_TIMEOUT, upstream));
         assert_eq!(reply.unwrap().answers.len(), 60);
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::DOMAIN;
+use super::client::{Client, Scope};
 use crate::desired::Protocol;
 use crate::net::Ipv4Net;
 
@@ -72,6 +73,8 @@ pub struct Records {
     apart: Vec<(Ipv4Net, Records)>,
     /// The node's search domains, which its pods append to names.
     search: Vec<String>,
+    clients: BTreeMap<Ipv4Addr, Client>,
+    pub(super) is_internal: bool,
 }
 
 /// The records of a name.
@@ -144,6 +147,11 @@ impl Records {
         Self { ranges, ..self }
     }
 
+    /// The node forwards no queries for pods that have only internal networks.
+    pub fn with_internal(self, is_internal: bool) -> Self {
+        Self { is_internal, ..self }
+    }
+
     /// A client in one of these ranges gets that range's records.
     pub fn beside(self, apart: Vec<(Ipv4Net, Records)>) -> Self {
         Self { apart, ..self }
@@ -162,9 +170,22 @@ impl Records {
             || name.contains(&format!(".{DOMAIN}."))
     }
 
+    /// Other clients get the records of their address's network, and the node's upstream servers.
+    pub fn with_clients(self, clients: BTreeMap<Ipv4Addr, Client>) -> Self {
+        Self { clients, ..self }
+    }
+
     /// The records for a client.
-    pub fn seen_by(&self, client: Ipv4Addr) -> &Self {
-        self.apart.iter().find(|(range, _)| range.contains(client)).map_or(self, |(_, records)| records)
+    pub fn seen_by(&self, address: Ipv4Addr) -> Scope<'_> {
+        let of = |address| {
+            self.apart.iter().find(|(range, _)| range.contains(address)).map_or(self, |(_, records)| records)
+        };
+        let client = self.clients.get(&address);
+        let networks = match client {
+            Some(client) => client.networks.iter().map(|range| of(range.address())).collect(),
+            None => vec![of(address)],
+        };
+        Scope { networks, client, node_search: &self.search }
     }
 
     /// Adds a name for the cluster itself.

@@ -20,7 +20,8 @@ use nix::sys::socket::{
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::forward::{Forwarded, Forwarder};
+use super::client::{Scope, Upstream};
+use super::forward::{self, Forwarded, Forwarder};
 use super::records::{Meaning, Named, Records};
 use super::{DOMAIN, SERVER, UDP_PAYLOAD};
 
@@ -169,7 +170,7 @@ impl Handler {
             return Answer::failure(ResponseCode::Refused);
         };
         let all = self.records.borrow().clone();
-        let records = all.seen_by(client);
+        let records = &all.seen_by(client);
         let mut name = query.name().to_ascii();
         name.make_ascii_lowercase();
         name.pop();
@@ -188,21 +189,44 @@ impl Handler {
                 }
                 Meaning::Known(named) => break known(records, &name, &query, named, request.metadata.id),
                 Meaning::Unknown => break nothing(ResponseCode::NXDomain, &name),
-                Meaning::Foreign => match self.forwarder.ask(client.into(), &name, &query).await {
-                    Some(Forwarded { code, answers, authorities }) => {
-                        break Answer { code, answers, authorities, ..Answer::default() };
-                    }
-                    None => break Answer::failure(ResponseCode::ServFail),
-                },
+                Meaning::Foreign => break self.forward(client.into(), records, &name, &query).await,
             }
         };
         found.answers.splice(0..0, aliases);
         found
     }
+
+    async fn forward(&self, client: IpAddr, scope: &Scope<'_>, name: &str, query: &Query) -> Answer {
+        let ask = async |name: &str, query: &Query| match scope.upstream() {
+            Upstream::Node => self.forwarder.ask(client, name, query).await,
+            Upstream::Own { servers, netns } => {
+                forward::ask_own(client, servers, netns.as_deref(), query).await
+            }
+        };
+        for longer in scope.completions(name) {
+            let Some(target) = absolute(&longer) else { continue };
+            match ask(&longer, &Query::query(target.clone(), query.query_type())).await {
+                Some(Forwarded { code: ResponseCode::NoError, mut answers, .. }) => {
+                    if !answers.is_empty() {
+                        answers.insert(0, record(query.name(), RData::CNAME(CNAME(target))));
+                    }
+                    return Answer { answers, ..Answer::default() };
+                }
+                Some(_) => {}
+                None => break,
+            }
+        }
+        match ask(name, query).await {
+            Some(Forwarded { code, answers, authorities }) => {
+                Answer { code, answers, authorities, ..Answer::default() }
+            }
+            None => Answer::failure(ResponseCode::ServFail),
+        }
+    }
 }
 
 /// Clients use the first address, which `turn` selects.
-fn known(records: &Records, name: &str, query: &Query, named: &Named, turn: u16) -> Answer {
+fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, turn: u16) -> Answer {
     let data: Vec<RData> = match query.query_type() {
         // One record type is a sufficient response to ANY (RFC 8482).
         RecordType::A | RecordType::ANY => addresses(named).collect(),

@@ -178,6 +178,7 @@ pub(super) fn probe_script(finds_sockets: bool) -> String {
         vni: 1,
         block: cidr,
         overlay: Ipv4Addr::LOCALHOST,
+        options: Default::default(),
     };
     let desired = Desired {
         node: LocalNode { name: NodeName::from("probe"), underlay: IpAddr::V4(Ipv4Addr::LOCALHOST) },

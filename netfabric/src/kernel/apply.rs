@@ -110,10 +110,10 @@ impl Tools<'_> {
                     addresses::delete(tools.route, index, *address, label(link).as_deref())
                 })
             }
-            Action::AttachPod { link, netns, address, mtu } => {
+            Action::AttachPod { link, end } => {
                 self.indexes.remove(link);
-                let netns_name = || netns.display().to_string();
-                pod::attach(self.route, link, netns, *address, *mtu)
+                let netns_name = || end.netns.display().to_string();
+                pod::attach(self.route, link, end)
                     .map_err(|source| ApplyError::Attach { netns: netns_name(), source })?;
                 prepare(link);
                 Ok(())

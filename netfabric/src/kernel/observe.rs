@@ -206,12 +206,15 @@ fn take_entries(
 /// again.
 fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     for wanted in &desired.pods {
-        let name = LinkName::of_pod(&wanted.uid.0);
+        let name = wanted.link();
         let Some(link) = links.iter().find(|link| link.name == name.as_str()) else { continue };
         let Some(index) = link.peer.filter(|_| observed.links.contains_key(&name)) else { continue };
-        if let Ok(Some(mtu)) = pod::check(&wanted.netns, index, wanted.address) {
-            let end = PodEnd { netns: wanted.netns.clone(), address: wanted.address, mtu };
-            observed.pods.insert(name, end);
+        let Some(network) = desired.networks.iter().find(|one| one.cidr.contains(wanted.address)) else {
+            continue;
+        };
+        let end = PodEnd::of(wanted, network, 0);
+        if let Ok(Some(mtu)) = pod::check(end.clone(), index) {
+            observed.pods.insert(name, PodEnd { mtu, ..end });
         }
     }
 }

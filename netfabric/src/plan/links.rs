@@ -9,7 +9,7 @@ use super::pods::Pod;
 use crate::action::{Action, Subject};
 use crate::desired::{ChecksumOffload, Desired, NodeName, Peer};
 use crate::net::{Ipv4Net, LinkName, Mac, VXLAN_OVERHEAD};
-use crate::observed::{Link, LinkKind, Observed, Route};
+use crate::observed::{Link, LinkKind, Observed, PodEnd, Route};
 
 /// The overlay's MTU while the underlay interface is unknown.
 const FALLBACK_MTU: u32 = 1500 - VXLAN_OVERHEAD;
@@ -22,7 +22,7 @@ const BROKEN_OFFLOAD: &str = "vmxnet3";
 #[derive(Default)]
 pub struct Wanted {
     overlays: BTreeMap<LinkName, (Subject, Overlay)>,
-    pods: BTreeMap<LinkName, (Subject, Action)>,
+    pods: BTreeMap<LinkName, (Subject, PodEnd)>,
     addresses: BTreeMap<(LinkName, Ipv4Addr), Subject>,
     routes: BTreeMap<Ipv4Net, (Subject, Route)>,
     neighbours: BTreeMap<(LinkName, Ipv4Addr), (Subject, Mac)>,
@@ -176,7 +176,9 @@ impl Wanted {
             let overlay =
                 Overlay { vni: network.vni, port: desired.vxlan_port, local: desired.node.underlay, mac };
             self.overlays.insert(link.clone(), (subject.clone(), overlay));
-            self.addresses.insert((link.clone(), network.overlay), subject.clone());
+            for address in [network.overlay].into_iter().chain(network.options.gateway) {
+                self.addresses.insert((link.clone(), address), subject.clone());
+            }
             self.routes.insert(network.cidr, (subject.clone(), Route::Unreachable));
             if index == 0 {
                 let route = Route::Source { link, source: network.overlay };
@@ -197,7 +199,10 @@ impl Wanted {
             }
             let mac = Mac::of_overlay(&peer.peer.name.0, network.id.0);
             let route = Route::Overlay { link: link.clone(), via: part.overlay, source: network.overlay };
-            self.routes.insert(part.block, (subject.clone(), route));
+            let fixed = network.options.fixed.iter().filter(|(_, node)| **node == peer.peer.name);
+            for to in fixed.map(|(address, _)| Ipv4Net::host(*address)).chain([part.block]) {
+                self.routes.insert(to, (subject.clone(), route.clone()));
+            }
             self.neighbours.insert((link.clone(), part.overlay), (subject.clone(), mac));
             self.forwarding.insert((link, mac), (subject.clone(), peer.underlay));
         }
@@ -208,10 +213,9 @@ impl Wanted {
         let (link, address) = (pod.link.clone(), pod.pod.address);
         let route = Route::Pod { link: link.clone(), source: pod.network.overlay };
         self.routes.insert(Ipv4Net::host(address), (subject.clone(), route));
-        self.neighbours.insert((link.clone(), address), (subject.clone(), Mac::of_pod(address)));
-        let attach =
-            Action::AttachPod { link: link.clone(), netns: pod.pod.netns.clone(), address, mtu: self.mtu };
-        self.pods.insert(link, (subject, attach));
+        let end = PodEnd::of(pod.pod, pod.network, self.mtu);
+        self.neighbours.insert((link.clone(), address), (subject.clone(), end.mac));
+        self.pods.insert(link, (subject, end));
     }
 
     /// Removes the interfaces that are obsolete or cannot be repaired in place.
@@ -240,15 +244,8 @@ impl Wanted {
             };
             return link.kind == kind;
         }
-        let Some((_, Action::AttachPod { netns, address, mtu, .. })) = self.pods.get(name) else {
-            return false;
-        };
-        link.kind == LinkKind::Veth
-            && draft
-                .after
-                .pods
-                .get(name)
-                .is_some_and(|end| end.netns == *netns && end.address == *address && end.mtu == *mtu)
+        let Some((_, end)) = self.pods.get(name) else { return false };
+        link.kind == LinkKind::Veth && draft.after.pods.get(name) == Some(end)
     }
 
     /// Plans everything else, in dependency order.
@@ -312,9 +309,9 @@ impl Wanted {
     }
 
     fn attach_pods(&self, draft: &mut Draft) {
-        for (link, (subject, attach)) in &self.pods {
+        for (link, (subject, end)) in &self.pods {
             let action = match draft.after.links.get(link) {
-                None => Some(attach.clone()),
+                None => Some(Action::AttachPod { link: link.clone(), end: end.clone() }),
                 Some(known) => repair(link, known, Mac::GATEWAY, self.mtu),
             };
             if let Some(action) = action {

@@ -53,13 +53,17 @@ fn check<'a>(
     if let Some(other) = addresses.get(&pod.address) {
         return Err(format!("address {} is already in use by pod {}", pod.address, other.uid));
     }
-    if !network.block.contains(pod.address) || pod.address == network.overlay {
+    let fixed_on = network.options.fixed.get(&pod.address);
+    if let Some(node) = fixed_on.filter(|node| **node != desired.node.name) {
+        return Err(format!("address {} is the fixed address of a container on {node}", pod.address));
+    }
+    if !(network.block.contains(pod.address) || fixed_on.is_some()) || pod.address == network.overlay {
         return Err(format!(
             "address {} is not a valid pod address: this node allocates from {}, except {}",
             pod.address, network.block, network.overlay
         ));
     }
-    let link = LinkName::of_pod(&pod.uid.0);
+    let link = pod.link();
     if links.contains(&link) {
         return Err(format!(
             "interface name {link} is already in use by another pod; delete and recreate the pod"

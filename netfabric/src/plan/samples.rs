@@ -16,6 +16,7 @@ pub fn pod(last: u8) -> LocalPod {
         address: Ipv4Addr::new(10, 42, 1, last),
         netns: PathBuf::from(format!("/proc/{last}/ns/net")),
         host_ports: Vec::new(),
+        interface: Default::default(),
     }
 }
 
@@ -60,6 +61,7 @@ pub fn desired() -> Desired {
             vni: 4200,
             block: "10.42.1.0/24".parse().unwrap(),
             overlay: Ipv4Addr::new(10, 42, 1, 0),
+            options: Default::default(),
         }],
         peers: vec![peer("b", 2), peer("c", 3)],
         pods: vec![pod(10), pod(11)],

@@ -81,7 +81,8 @@ fn overlapping(frontend: Frontend, addresses: &BTreeSet<Ipv4Addr>) -> impl Itera
 
 fn of_pod(pod: &Pod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
     let address = pod.pod.address;
-    pod.pod.host_ports.iter().map(move |found| {
+    let is_open = !pod.network.options.is_internal;
+    pod.pod.host_ports.iter().filter(move |_| is_open).map(move |found| {
         let frontend = found.frontend();
         (frontend, BTreeSet::from([Endpoint { address, port: found.target }]))
     })

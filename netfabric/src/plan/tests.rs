@@ -366,3 +366,22 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn another_interface_with_a_fixed_address_leaves_the_first_alone() {
+    let (mut state, mut observed) = (desired(), empty_machine());
+    settle(&state, &mut observed);
+    let address = [10, 50, 9, 9].into();
+    let options =
+        crate::NetworkOptions { is_internal: true, gateway: None, fixed: [(address, "a".into())].into() };
+    let [cidr, block] = ["10.50.0.0/16", "10.50.1.0/24"].map(|text| text.parse().unwrap());
+    let (id, overlay) = (crate::NetworkId(1), [10, 50, 1, 1].into());
+    state.networks.push(crate::Network { id, name: "back".into(), cidr, vni: 1, block, overlay, options });
+    state.pods.push(LocalPod { address, interface: crate::Interface { number: 1, mac: None }, ..pod(10) });
+    let steps = plan(&state, &observed).steps;
+    assert!(!steps.iter().any(|step| matches!(step.action, Action::DeleteLink { .. })));
+    steps.iter().for_each(|step| observed.absorb(&step.action));
+    assert_eq!((observed.pods.len(), plan(&state, &observed)), (3, Default::default()));
+    state.networks[1].options.fixed.insert(address, "b".into());
+    assert_eq!(plan(&state, &observed).refused.len(), 1, "another node has claimed the address");
+}

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::{Chain, SLOT_SHIFT, draw_chain, home_chain, slot_chain};
-use crate::desired::{Desired, Network};
+use crate::desired::{Desired, Network, NodeName};
 use crate::net::{Ipv4Net, LinkName};
 
 /// The Kubernetes NodePort range, which no other program's rules translate.
@@ -80,7 +80,9 @@ pub fn chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
         base("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
     ];
     let fixed = fixed.into_iter().chain(forgery::chains(desired));
-    desired.networks.iter().map(from_overlay).chain(apart(&desired.networks)).chain(fixed).collect()
+    let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
+    let confined = internal(desired).next().map(|_| plain("confined", confined()));
+    overlays.chain(apart(&desired.networks)).chain(confined).chain(fixed).collect()
 }
 
 /// An anonymous set or map.
@@ -234,10 +236,24 @@ fn heartbeat(local_dns: Option<Ipv4Addr>) -> Vec<String> {
     }))
 }
 
-fn from_overlay(network: &Network) -> Chain {
+fn internal(desired: &Desired) -> impl Iterator<Item = Ipv4Net> {
+    desired.networks.iter().filter(|network| network.options.is_internal).map(|network| network.cidr)
+}
+
+/// Only replies leave an internal network, such as those to the clients of a NodePort.
+fn confined() -> Vec<String> {
+    vec!["ct direction reply return".into(), "counter name crossed reject with icmpx no-route".into()]
+}
+
+fn from_overlay(desired: &Desired, network: &Network) -> Chain {
+    let is_away = |(address, node): &(&Ipv4Addr, &NodeName)| {
+        network.block.contains(**address) && **node != desired.node.name
+    };
+    let away: Vec<_> = network.options.fixed.iter().filter(is_away).map(|(address, _)| address).collect();
+    let except = if away.is_empty() { String::new() } else { format!(" ip saddr != {}", listed(away)) };
     let wrong = [
         format!("saddr != {}", network.cidr),
-        format!("saddr {}", network.block),
+        format!("saddr {}{except}", network.block),
         "daddr 127.0.0.0/8".into(),
     ];
     let rules = wrong.map(|what| format!("ip {what} counter name spoofed drop"));
@@ -285,6 +301,7 @@ fn pass(desired: &Desired) -> Vec<String> {
         vec![format!(r#"iifname "skp*" ip daddr @peers udp dport {port} counter name spoofed drop"#)];
     rules.extend(between_networks(&desired.networks));
     rules.push(to_services(desired.service_cidr, None));
+    rules.extend(internal(desired).map(|cidr| format!("ip saddr {cidr} ip daddr != {cidr} jump confined")));
     rules.extend(policy::jump(desired, ""));
     rules
 }

@@ -266,6 +266,7 @@ impl World {
                 vni: 4200,
                 block: node.block(),
                 overlay: node.overlay(),
+                options: Default::default(),
             }],
             peers: self.nodes.iter().filter(alive).map(peer).collect(),
             pods: node.pods.iter().map(local_pod).collect(),
@@ -324,6 +325,7 @@ fn local_pod(pod: &Pod) -> LocalPod {
         address: pod.address,
         netns: pod.netns.path(),
         host_ports: pod.host_ports.clone(),
+        interface: Default::default(),
     }
 }
 

@@ -70,6 +70,7 @@ async fn networks_do_not_reach_each_other() {
         vni: 4201,
         block,
         overlay: block.address(),
+        options: Default::default(),
     });
     let others = [Netns::new(), Netns::new()];
     for (netns, last) in others.iter().zip(10u8..) {
@@ -78,6 +79,7 @@ async fn networks_do_not_reach_each_other() {
             address: [10, 50, 1, last].into(),
             netns: netns.path(),
             host_ports: Vec::new(),
+            interface: Default::default(),
         });
     }
     let fabric = world.nodes[0].fabric.as_mut().unwrap();

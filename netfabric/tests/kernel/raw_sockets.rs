@@ -140,9 +140,16 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         vni: 4201,
         block: "10.50.1.0/24".parse().unwrap(),
         overlay: [10, 50, 1, 0].into(),
+        options: Default::default(),
     });
     let (uid, netns) = ("apart".into(), apart.path());
-    desired.pods.push(LocalPod { uid, address: apart_address, netns, host_ports: Vec::new() });
+    desired.pods.push(LocalPod {
+        uid,
+        address: apart_address,
+        netns,
+        host_ports: Vec::new(),
+        interface: Default::default(),
+    });
     let allowed = vec![Allowed { peers: vec![friend.address..=friend.address], proxies: true, ports: None }];
     desired.filters.push(Filter { pod: protected.address, direction: Direction::Ingress, allowed });
     let fabric = world.nodes[0].fabric.as_mut().unwrap();

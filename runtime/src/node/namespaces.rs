@@ -10,10 +10,11 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::sethostname;
 
-use super::mounts;
+use super::{Inner, mounts};
 use crate::ids::PodUid;
 use crate::paths::Paths;
 use crate::spec::PodSpec;
+use crate::state::ContainerStatus;
 use crate::sys;
 use images::files;
 
@@ -40,7 +41,18 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
         }
         File::create(path)?;
     }
-    on_own_thread(|| make(spec, &all))
+    on_own_thread(|| make(paths, spec, &all))
+}
+
+/// The process of another pod whose PID namespace this pod's containers join.
+pub(super) fn joined_process(inner: &Inner, spec: &PodSpec) -> io::Result<Option<i32>> {
+    let Some(other) = &spec.joined.pid else { return Ok(None) };
+    let mut containers = inner.find(other).into_iter().flat_map(|pod| pod.state().containers);
+    let running = containers.find_map(|container| match container.status {
+        ContainerStatus::Running(started) => Some(started.pid),
+        _ => None,
+    });
+    running.map(Some).ok_or_else(|| io::Error::other("the container that --pid names is not running"))
 }
 
 /// Runs `work` in the pod's network namespace, which may be the host's.
@@ -75,12 +87,20 @@ fn is_pinned(path: &Path) -> bool {
 }
 
 /// Runs on a dedicated thread, so the namespace changes end when the thread exits.
-fn make(spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) -> io::Result<()> {
-    let network = if spec.host_network { CloneFlags::empty() } else { CloneFlags::CLONE_NEWNET };
-    let ipc = if spec.host_ipc { CloneFlags::empty() } else { CloneFlags::CLONE_NEWIPC };
-    unshare(network | CloneFlags::CLONE_NEWUTS | ipc)?;
+fn make(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) -> io::Result<()> {
+    for (is_hosts, other, file, flag) in [
+        (spec.host_network, &spec.joined.network, "net", CloneFlags::CLONE_NEWNET),
+        (spec.host_ipc, &spec.joined.ipc, "ipc", CloneFlags::CLONE_NEWIPC),
+    ] {
+        match other {
+            _ if is_hosts => {}
+            Some(other) => setns(File::open(paths.namespace(file, other))?, flag)?,
+            None => unshare(flag)?,
+        }
+    }
+    unshare(CloneFlags::CLONE_NEWUTS)?;
     sethostname(&spec.hostname)?;
-    if !spec.host_network {
+    if !spec.host_network && spec.joined.network.is_none() {
         sys::loopback_up()?;
         // Allow `ping` without a capability, as containerd does. If the kernel rejects this, only `ping`
         // fails.

@@ -23,12 +23,12 @@ use images::files;
 /// How long a shim may take to end once its containers are dead.
 const QUIT_ROUNDS: u32 = 100;
 const QUIT_PAUSE: Duration = Duration::from_millis(10);
-const SHM_OPTIONS: &str = "mode=1777,size=65536k";
+const SHM_BYTES: u64 = 64 << 20;
 
 /// A pod's shared surroundings, ready for containers and for the network fabric.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox {
-    /// Bind-mounted network namespace; `None` on the host's network.
+    /// Bind-mounted network namespace; `None` if it is the host's or another pod's.
     pub network_namespace: Option<PathBuf>,
 }
 
@@ -51,6 +51,7 @@ impl Runtime {
         let _changing = pod.changing.lock().await;
         if pod.shim().is_none() {
             let spec_too = PodSpec { has_net_raw: pod.spec().has_net_raw, ..spec.clone() };
+            pod.set_spec(spec_too.clone());
             let inner_too = Arc::clone(inner);
             blocking(move || make(&inner_too, &spec_too)).await?;
             pod.set_released(false);
@@ -58,7 +59,17 @@ impl Runtime {
             adopt::move_shim_to_own_cgroup(inner, &pod, &spec.uid).await;
         }
         let network = inner.paths.namespace("net", &spec.uid);
-        Ok(Sandbox { network_namespace: (!spec.host_network).then_some(network) })
+        let is_own = !spec.host_network && spec.joined.network.is_none();
+        Ok(Sandbox { network_namespace: is_own.then_some(network) })
+    }
+
+    /// Rewrites a pod's /etc/hosts after its addresses have changed, in place, since its containers have mounted it.
+    pub async fn update_hosts(&self, spec: &PodSpec) -> Result<(), SandboxError> {
+        let (path, own) = (self.inner.paths.pod(&spec.uid).etc("hosts"), spec.clone());
+        let write = move || {
+            std::fs::write(path, hosts(&own, &std::fs::read_to_string("/etc/hosts").unwrap_or_default()))
+        };
+        blocking(write).await.map_err(at(&spec.uid, "update /etc/hosts"))
     }
 
     /// Kills what runs and removes every trace: processes, cgroups, mounts, namespaces, files, and the logs
@@ -72,6 +83,7 @@ impl Runtime {
             None => None,
         };
         if let Some(pod) = &pod {
+            pod.copies.end(Duration::ZERO).await;
             end_shim(inner, pod, uid).await?;
             let (inner, state) = (Arc::clone(inner), pod.state());
             blocking(move || deleted::keep(&inner, state)).await;
@@ -95,7 +107,10 @@ fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     let shm = inner.paths.pod(uid).shm();
     // Again after a lost shim: what the old containers left in it goes with them.
     mounts::unmount(&shm)
-        .and_then(|()| mounts::tmpfs(&shm, SHM_OPTIONS))
+        .and_then(|()| match &spec.joined.ipc {
+            Some(other) => mounts::bind(&mounts::handle(&inner.paths.pod(other).shm())?, &shm),
+            None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
+        })
         .map_err(at(uid, "mount /dev/shm"))?;
     spawn_shim(inner, uid)
 }

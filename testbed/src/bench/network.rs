@@ -150,7 +150,15 @@ fn services(count: u16, first: u8) -> Option<Desired> {
     let (cidr, block) = (Ipv4Net::new(overlay, 16).ok()?, Ipv4Net::new(overlay, 24).ok()?);
     Some(Desired {
         node: LocalNode { name: "alone".into(), underlay: [192, 0, 2, 1].into() },
-        networks: vec![Network { id: NetworkId(0), name: "default".into(), cidr, vni: 1, block, overlay }],
+        networks: vec![Network {
+            id: NetworkId(0),
+            name: "default".into(),
+            cidr,
+            vni: 1,
+            block,
+            overlay,
+            options: Default::default(),
+        }],
         peers: Vec::new(),
         pods: Vec::new(),
         services: (0..count).map(service).collect(),

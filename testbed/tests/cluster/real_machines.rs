@@ -13,7 +13,7 @@ const OWN: &str = ::api::ARCHITECTURE;
 const OTHER: &str = if cfg!(target_arch = "aarch64") { "amd64" } else { "arm64" };
 
 /// Answers the waiting queries: `mirror.lan` has this address, and no other name exists.
-fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
+pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
     let mut buffer = [0; 512];
     while let Ok((_, client)) = socket.recv_from(&mut buffer) {
         let end = 12 + buffer[12..].iter().position(|byte| *byte == 0).unwrap() + 5;

@@ -193,8 +193,19 @@ fn other_networks_need_a_grant(ann: Ann<'_>) {
     for key in ["network", "network-of-pods"] {
         ann.may_not("PATCH", &format!("{SERVICES}/web"), &annotated(json!({}), key, "other"), why);
     }
+    let sandbox = |pod, settings: Value| annotated(pod, "sandbox", &settings.to_string());
+    let both = json!({"networks": [{"network": "own"}, {"network": "other"}]});
+    ann.may_not("POST", PODS, &sandbox(in_network("own"), both.clone()), why);
+    let template = json!({"spec": {"template": sandbox(json!({}), both)}});
+    ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, why);
     // What an administrator has put there stays usable, but gets no new names.
-    ann.world.api(ann.host).post(PODS, &in_network("other")).unwrap();
+    let placed = ann.world.api(ann.host).post(PODS, &in_network("other")).unwrap();
+    let joining = sandbox(pod("q", "true", "Never"), json!({"networkOf": placed["metadata"]["uid"]}));
+    ann.may_not("POST", PODS, &joining, why);
+    let connect = "/skein/v1/containers/ann/p/connect";
+    ann.may_not("POST", connect, &json!({"Network": "default"}), "cannot use network \"default\"");
+    let aliased = json!({"networks": [{"network": "other", "aliases": ["db"]}]});
+    ann.may_not("PATCH", &format!("{PODS}/p"), &sandbox(json!({}), aliased), "for the DNS name");
     ann.may("PATCH", &format!("{PODS}/p"), &json!({"metadata": {"labels": {"a": "b"}}}));
     ann.may_not("PATCH", &format!("{PODS}/p"), &annotated(json!({}), "network-aliases", "db"), why);
     ann.may("DELETE", &format!("{PODS}/p?gracePeriodSeconds=0"), &json!({}));

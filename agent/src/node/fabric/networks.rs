@@ -2,6 +2,7 @@
 //!
 //! A pod that has an address stays in that address's network, even if its annotation changes.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use api::kinds::Kind;
@@ -135,23 +136,46 @@ pub fn id(network: &Network) -> NetworkId {
     })
 }
 
-/// The block for a new pod's address on the node with this block number, or why there is none.
-pub fn block_for(view: &View, pod: &Object, block_number: u16) -> Result<Ipv4Net, String> {
-    let get = |kind, name| shared_object(view.get(&key(kind, name))?);
-    let namespace = get(typed::Namespace::KIND, pod.namespace());
-    let named = network::named_by(pod).or_else(|| network::named_by(namespace.as_deref()?));
-    let network = match named.filter(|_| !typed::Pod::of(pod).spec().host_network()) {
-        None | Some(DEFAULT) => stored_network(view).default_network(),
-        Some(name) => {
-            get(typed::Network::KIND, name).and_then(|object| Network::of(&object)).ok_or_else(|| {
-                format!("network {name} not found: create it with 'skein network create {name}'")
-            })?
-        }
-    };
-    network.block(block_number).ok_or_else(|| {
+/// The addresses from which a node allocates in one network.
+#[derive(Debug, Clone)]
+pub struct Block {
+    pub range: Ipv4Net,
+    /// The gateway and the fixed addresses.
+    pub reserved: BTreeSet<Ipv4Addr>,
+}
+
+/// The network of a namespace's pods, unless they name another.
+pub fn of_namespace(view: &View, namespace: &str) -> String {
+    let namespace = view.get(&key(typed::Namespace::KIND, namespace)).and_then(shared_object);
+    namespace.as_deref().and_then(network::named_by).unwrap_or(DEFAULT).into()
+}
+
+pub fn named(view: &View, name: &str) -> Result<Network, String> {
+    if name == DEFAULT {
+        return Ok(stored_network(view).default_network());
+    }
+    let object = view.get(&key(typed::Network::KIND, name)).and_then(shared_object);
+    let found = object.and_then(|object| Network::of(&object));
+    found.ok_or_else(|| format!("network {name} not found: create it with 'skein network create {name}'"))
+}
+
+/// The block of the node with this block number, or why there is none.
+pub fn block(view: &View, network: &Network, block_number: u16) -> Result<Block, String> {
+    let range = network.block(block_number).ok_or_else(|| {
         let (name, room) = (&network.name, network.machines());
         format!("network {name} has addresses for the first {room} nodes only: run the pod on one of them, or create a larger network")
-    })
+    })?;
+    // The default network has no fixed addresses.
+    let fixed = if network.name == DEFAULT { Default::default() } else { super::fixed::all(view) };
+    Ok(Block { range, reserved: fixed.into_keys().chain(network.gateway).collect() })
+}
+
+/// The block for the address of a new pod that has one network.
+pub fn block_for(view: &View, pod: &Object, block_number: u16) -> Result<Block, String> {
+    let usual = of_namespace(view, pod.namespace());
+    let is_hosts = typed::Pod::of(pod).spec().host_network();
+    let name = if is_hosts { DEFAULT } else { network::named_by(pod).unwrap_or(&usual) };
+    block(view, &named(view, name)?, block_number)
 }
 
 fn key(kind: &Kind, name: &str) -> Key {

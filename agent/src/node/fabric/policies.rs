@@ -8,6 +8,7 @@ use std::net::Ipv4Addr;
 
 use api::Object;
 use api::balancer::{self, Range};
+use api::containers::sandbox;
 use api::selector::LabelSelector;
 use api::typed::{self, List, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec, PolicyType};
 use netfabric::{Allowed, Direction, Filter, LocalPod};
@@ -24,7 +25,7 @@ struct Pod {
     uid: String,
     namespace: String,
     labels: Value,
-    address: Option<Ipv4Addr>,
+    addresses: Vec<Ipv4Addr>,
     /// Only the named ports.
     ports: Vec<Value>,
     is_proxy: bool,
@@ -63,7 +64,7 @@ fn pod(pod: &Object) -> Option<Pod> {
         uid: pod.uid().into(),
         namespace: pod.namespace().into(),
         labels: pod.meta().labels().json().clone(),
-        address: fields.status().pod_ip().parse().ok().filter(|_| !has_ended(fields)),
+        addresses: if has_ended(fields) { Vec::new() } else { sandbox::addresses(pod) },
         ports: ports.filter(|port| !port.name().is_empty()).map(Value::from).collect(),
         is_proxy: false,
     })
@@ -80,7 +81,7 @@ fn built_in(dns: Ipv4Addr) -> [Pod; 3] {
     let dns = Pod {
         namespace: "kube-system".into(),
         labels: json!({"k8s-app": "kube-dns"}),
-        address: Some(dns),
+        addresses: vec![dns],
         ports: ports.into(),
         ..Pod::default()
     };
@@ -198,11 +199,9 @@ impl AllPods<'_> {
                 // Each peer has its own number for the name.
                 (Value::String(_), Direction::Egress) => {
                     let mut by_number: BTreeMap<u16, Vec<Range>> = BTreeMap::new();
-                    let all = self
-                        .namespaces
-                        .values()
-                        .flat_map(|(_, pods)| pods)
-                        .filter_map(|pod| named(pod).zip(pod.address));
+                    let all = self.namespaces.values().flat_map(|(_, pods)| pods).flat_map(|pod| {
+                        pod.addresses.iter().filter_map(|address| Some((named(pod)?, *address)))
+                    });
                     for (number, address) in
                         all.filter(|(_, address)| targets.peers.iter().any(|range| range.contains(address)))
                     {
@@ -242,7 +241,7 @@ impl AllPods<'_> {
                 namespaces.as_ref().map_or(**name == own, |selects| selects(labels))
             });
             for pod in selected.flat_map(|(_, (_, pods))| pods).filter(|pod| pods(&pod.labels)) {
-                targets.peers.extend(pod.address.map(|address| address..=address));
+                targets.peers.extend(pod.addresses.iter().map(|address| *address..=*address));
                 targets.proxies |= pod.is_proxy;
             }
         }

@@ -1,13 +1,18 @@
 //! Keeps a user's pods, Services and DNS names in their namespace's network, unless the user may `use` another.
 
+use std::collections::BTreeSet;
+
+use api::Object;
+use api::containers::sandbox::{Report, Sandbox};
 use api::containers::{CONTAINER, HOSTNAME, NAME};
 use api::errors::ApiError;
-use api::network::{self, ALIASES, DEFAULT, FOUND_IN, NETWORK};
+use api::network::{self, DEFAULT, FOUND_IN, NETWORK};
 use api::typed::{Namespace, Network, ObjectMeta, Pod, PodTemplateSpec, Service};
 
 use super::{Write, may_use, namespace_in};
 use crate::access::Caller;
 use crate::identity::stored_network;
+use crate::objects::network::neighbours;
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let templates = write.templates();
@@ -40,16 +45,27 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         added.map_or(Ok(()), |name| require(name, ""))?;
     }
     let Some((old_pod, new_pod)) = templates else { return Ok(()) };
-    // A pod stays in the network of its address, even if its namespace has moved to another.
-    let address = Pod::of(write.new).status().pod_ip().parse();
-    let is_in_default = address.is_ok_and(|address| stored_network(write.view).pod_cidr.contains(address));
-    let network = if is_in_default { DEFAULT } else { named(new, NETWORK).unwrap_or(own) };
-    let stays = old.is_some_and(|old| named(old, NETWORK) == named(new, NETWORK));
-    let known = old_pod.filter(|_| stays).map(dns_names).unwrap_or_default();
+    let pod = |template: PodTemplateSpec<'_>| Object(template.json().clone());
+    let (old_pod, new_pod) = (old_pod.map(pod), pod(new_pod));
+    let known = old_pod.as_ref().map(|old| networks(write, old, own)).unwrap_or_default();
+    let names = dns_names(&new_pod, &networks(write, &new_pod, own));
+    // A pod can use the networks of those whose namespaces it joins.
+    if write.old.is_none() && write.kind == Pod::KIND {
+        let theirs =
+            neighbours(write.view, write.new).into_iter().flat_map(|other| networks(write, &other, own));
+        theirs.filter(|name| name != own).try_for_each(|name| require(&name, ""))?;
+    }
+    let listed = |pod: &Object| Sandbox::of(pod).unwrap_or_default().endpoints(pod, own);
+    let before = old_pod.as_ref().map(listed).unwrap_or_default();
+    let entered =
+        listed(&new_pod).into_iter().filter(|new| before.iter().all(|old| old.network != new.network));
+    entered.filter(|new| new.network != own).try_for_each(|new| require(&new.network, ""))?;
+    let known = old_pod.map(|old| dns_names(&old, &known)).unwrap_or_default();
     // Everyone resolves the names of the default network, where one with a dot could replace any domain.
-    let is_foreign = |name: &&str| network != own || (network == DEFAULT && name.contains('.'));
-    match dns_names(new_pod).into_iter().filter(is_foreign).find(|name| !known.contains(name)) {
-        Some(name) => require(network, &format!(" for the DNS name {name:?}")),
+    let is_foreign =
+        |(network, name): &&(String, String)| network != own || (network == DEFAULT && name.contains('.'));
+    match names.difference(&known).find(is_foreign) {
+        Some((network, name)) => require(network, &format!(" for the DNS name {name:?}")),
         None => Ok(()),
     }
 }
@@ -58,11 +74,23 @@ fn named<'a>(metadata: ObjectMeta<'a>, key: &str) -> Option<&'a str> {
     metadata.annotations().get(key).filter(|name| !name.is_empty())
 }
 
-/// The names that a pod asks for in its network.
-fn dns_names(pod: PodTemplateSpec<'_>) -> Vec<&str> {
-    let metadata = pod.metadata();
-    let aliases = named(metadata, ALIASES).into_iter().flat_map(|list| list.split(',')).map(str::trim);
+/// The networks that a pod asks for, and those that it is in: it stays there even if its namespace moves to another.
+fn networks(write: Write<'_>, pod: &Object, own: &str) -> BTreeSet<String> {
+    let wanted = Sandbox::of(pod).unwrap_or_default().endpoints(pod, own).into_iter().map(|one| one.network);
+    let reported = Report::of(pod).unwrap_or_default().interfaces.into_iter().map(|one| one.network);
+    let address = Pod::of(pod).status().pod_ip().parse();
+    let is_in_default = address.is_ok_and(|address| stored_network(write.view).pod_cidr.contains(address));
+    wanted.chain(reported).chain(is_in_default.then(|| DEFAULT.into())).collect()
+}
+
+/// The names that a pod asks for, each with one of these networks.
+fn dns_names(pod: &Object, networks: &BTreeSet<String>) -> BTreeSet<(String, String)> {
+    let (metadata, sandbox) = (pod.meta(), Sandbox::of(pod).unwrap_or_default());
     let own = (named(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
-    let names = [named(metadata, NAME).or(own), named(metadata, HOSTNAME)].into_iter().flatten();
-    aliases.chain(names).filter(|name| !name.is_empty()).collect()
+    let everywhere = [named(metadata, NAME).or(own), named(metadata, HOSTNAME)].into_iter().flatten();
+    let all = networks.iter().flat_map(|network| {
+        let names = sandbox.aliases_in(pod, network).into_iter().chain(everywhere.clone().map(String::from));
+        names.filter(|name| !name.is_empty()).map(|name| (network.clone(), name))
+    });
+    all.collect()
 }

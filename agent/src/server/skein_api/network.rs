@@ -3,6 +3,8 @@
 //!
 //! An unreachable node counts as a difference.
 
+pub mod endpoints;
+
 use api::skein_v1::{NetworkCheck, NodeDifferences};
 use futures_util::future::join_all;
 use raft_store::Revision;

@@ -13,8 +13,8 @@ use netlink_packet_route::link::{
 use rtnetlink::{Error, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
 
 use super::Routing;
-use crate::kernel::pod::INTERFACE;
 use crate::net::{LINK_GROUP, LinkName, Mac};
+use crate::observed::PodEnd;
 
 /// An interface as the kernel lists it.
 #[derive(Debug, Default, Clone)]
@@ -68,18 +68,18 @@ pub fn create(routing: &Routing, name: &str, kind: &str) -> io::Result<()> {
     routing.execute(routing.handle.link().add(device.name(name).build()).execute())
 }
 
-/// Creates a veth pair whose peer, `eth0`, is in another namespace.
+/// Creates a veth pair whose peer is in another namespace.
 pub fn create_veth(
     routing: &Routing,
     link: &LinkName,
-    mtu: u32,
-    inner: Mac,
+    inner: &PodEnd,
     netns: BorrowedFd<'_>,
 ) -> io::Result<()> {
     // Left down for now: the kernel refuses to bring up a veth whose peer does not exist yet (ENOTCONN).
-    let peer = LinkUnspec::new_with_name(INTERFACE).address(inner.0.to_vec()).mtu(mtu);
+    let mtu = inner.mtu;
+    let peer = LinkUnspec::new_with_name(&inner.name()).address(inner.mac.0.to_vec()).mtu(mtu);
     let peer = InfoData::Veth(InfoVeth::Peer(peer.setns_by_fd(netns.as_raw_fd()).build()));
-    let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), INTERFACE).set_info_data(peer);
+    let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), &inner.name()).set_info_data(peer);
     let device = device.up().address(Mac::GATEWAY.0.to_vec()).mtu(mtu).link_group(LINK_GROUP);
     routing.execute(routing.handle.link().add(device.build()).execute())
 }

@@ -22,12 +22,13 @@ pub struct RouteInfo {
     pub via: Option<Ipv4Addr>,
     pub source: Option<Ipv4Addr>,
     pub onlink: bool,
+    pub metric: u32,
 }
 
 impl RouteInfo {
     /// A route to a directly connected destination.
     pub fn direct(to: Ipv4Net, link: u32, source: Option<Ipv4Addr>) -> Self {
-        Self { to, kind: RouteType::Unicast, link: Some(link), via: None, source, onlink: false }
+        Self { to, kind: RouteType::Unicast, link: Some(link), via: None, source, onlink: false, metric: 0 }
     }
 
     /// A route through a gateway that is assumed to be on the link.
@@ -37,7 +38,15 @@ impl RouteInfo {
 
     /// An unreachable route.
     pub const fn unreachable(to: Ipv4Net) -> Self {
-        Self { to, kind: RouteType::Unreachable, link: None, via: None, source: None, onlink: false }
+        Self {
+            to,
+            kind: RouteType::Unreachable,
+            link: None,
+            via: None,
+            source: None,
+            onlink: false,
+            metric: 0,
+        }
     }
 
     fn message(&self) -> RouteMessage {
@@ -58,6 +67,9 @@ impl RouteInfo {
         }
         if let Some(source) = self.source {
             route = route.pref_source(source);
+        }
+        if self.metric > 0 {
+            route = route.priority(self.metric);
         }
         if self.onlink { route.onlink().build() } else { route.build() }
     }
@@ -120,15 +132,16 @@ fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
 pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
     let header = &message.header;
     let to = read_target(message).filter(|_| u8::from(header.protocol) == ROUTE_PROTOCOL)?;
-    let (mut link, mut via, mut source) = (None, None, None);
+    let (mut link, mut via, mut source, mut metric) = (None, None, None, 0);
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Oif(index) => link = Some(*index),
             RouteAttribute::Gateway(RouteAddress::Inet(address)) => via = Some(*address),
             RouteAttribute::PrefSource(RouteAddress::Inet(address)) => source = Some(*address),
+            RouteAttribute::Priority(priority) => metric = *priority,
             _ => {}
         }
     }
     let onlink = header.flags.contains(RouteFlags::Onlink);
-    Some(RouteInfo { to, kind: header.kind, link, via, source, onlink })
+    Some(RouteInfo { to, kind: header.kind, link, via, source, onlink, metric })
 }

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::PodTask;
 use crate::node;
-use crate::node::fabric::networks;
+use crate::node::fabric::fixed;
 use crate::node::worker::dependencies::Obstacles;
 use crate::node::worker::references::{self, DataKind};
 use crate::node::worker::spec::{self, PodContext};
@@ -30,16 +30,11 @@ impl PodTask {
         if std::mem::replace(&mut self.follows_all_images, wanted.all_images) != wanted.all_images {
             self.changes = store.subscribe().kinds(wanted.all_images.then_some(Image::KIND).as_slice());
         }
-        self.changes.set_keys(wanted.keys);
-    }
-
-    /// The pod's address, which is allocated from its network if it has none.
-    pub(super) fn address(&self, pod: &Object) -> Result<std::net::Ipv4Addr, String> {
-        if let Some(address) = self.host.addresses.get(pod.uid()) {
-            return Ok(address);
-        }
-        let block = networks::block_for(&self.cluster.store.view(), pod, self.cluster.identity.member.block)?;
-        self.host.addresses.allocate(pod.uid(), block).map_err(|error| error.to_string())
+        // Another pod may claim one of its addresses before that has been reported.
+        let leases = self.host.addresses.leases(self.uid.as_str()).into_iter().map(|lease| lease.address);
+        let claims =
+            leases.filter(|address| !self.cluster.network().pod_cidr.contains(*address)).map(fixed::key);
+        self.changes.set_keys(wanted.keys.into_iter().chain(claims));
     }
 
     /// Calls `read` with the pod's context, from the newest local state.

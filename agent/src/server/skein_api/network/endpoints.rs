@@ -1,0 +1,146 @@
+//! Connects containers to networks and disconnects them.
+//!
+//! The change is stored in the pod. If the container runs, the call returns once its node has applied it.
+
+use std::time::Duration;
+
+use api::containers::sandbox::Report;
+use api::errors::ApiError;
+use api::typed::{Network, Pod, PodPhase};
+use api::{Object, containers, keys};
+use hyper::Request;
+use hyper::body::Incoming;
+use raft_store::View;
+use serde_json::{Value, json};
+
+use crate::node::fabric::{fixed, networks};
+use crate::objects::{Freshness, Objects, Target, WriteOptions};
+use crate::server::http::{self, Reply};
+use crate::server::skein_api::read;
+use crate::store::shared_object;
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// `verb` is `connect` or `disconnect`. The body has the fields `Network` and, as in Docker, `EndpointConfig`.
+pub async fn answer(
+    objects: &Objects,
+    namespace: &str,
+    name: &str,
+    verb: &str,
+    request: Request<Incoming>,
+) -> Reply {
+    let (target, body) = (Target { kind: Pod::KIND, namespace, name }, read::<Value>(request).await?);
+    let network = body["Network"]
+        .as_str()
+        .ok_or_else(|| ApiError::BadRequest("the request names no network".into()))?;
+    let warnings = match verb {
+        "connect" => connect(objects, target, network, body["EndpointConfig"].clone()).await?,
+        _ => disconnect(objects, target, network).await.map(|()| Vec::new())?,
+    };
+    Ok(http::json(200, &json!({"Warnings": warnings})))
+}
+
+/// `word` is a network's name or ID, and `settings` are Docker's `EndpointSettings`. Returns warnings.
+pub async fn connect(
+    objects: &Objects,
+    pod: Target<'_>,
+    word: &str,
+    settings: Value,
+) -> Result<Vec<String>, ApiError> {
+    let view = objects.view(Freshness::Linearizable).await?;
+    let (network, usual) = (name_of(&view, word)?, networks::of_namespace(&view, pod.namespace));
+    let (endpoint, warnings) =
+        container::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
+    let changed = change(objects, pod, |object| {
+        // The node decides. This check spares a running container the attempt.
+        if let Some(address) = endpoint.address.filter(|_| is_attached(object)) {
+            fixed::check_free(&view, object, address)?;
+        }
+        container::network::connect(object, &usual, endpoint.clone())
+    });
+    let changed = changed.await?;
+    let known = Report::of(&changed).and_then(|report| report.failure);
+    let is_settled = |report: &Report| {
+        report.in_network(&network).is_some() || report.failure.is_some() && report.failure != known
+    };
+    let report = reported(objects, pod, &changed, is_settled).await?;
+    let Some(why) = report.and_then(|report| report.failure).filter(|why| Some(why) != known.as_ref()) else {
+        return Ok(warnings);
+    };
+    let undone =
+        change(objects, pod, |object| container::network::disconnect(object, &usual, &network)).await?;
+    reported(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
+    Err(ApiError::BadRequest(why))
+}
+
+pub async fn disconnect(objects: &Objects, pod: Target<'_>, word: &str) -> Result<(), ApiError> {
+    let view = objects.view(Freshness::Linearizable).await?;
+    // A pod can name a network that does not exist.
+    let network = name_of(&view, word).unwrap_or_else(|_| word.into());
+    let usual = networks::of_namespace(&view, pod.namespace);
+    let changed =
+        change(objects, pod, |object| container::network::disconnect(object, &usual, &network)).await?;
+    reported(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
+}
+
+fn name_of(view: &View, word: &str) -> Result<String, ApiError> {
+    if matches!(word, "host" | "none") {
+        return Err(ApiError::BadRequest(format!(
+            "{word} is not a network to connect to: use 'skein run --network {word}'"
+        )));
+    }
+    let prefix = keys::prefix(Network::KIND, None);
+    let all: Vec<Object> =
+        view.prefix(prefix.as_bytes(), None).filter_map(shared_object).map(|one| (*one).clone()).collect();
+    let found = container::network::find(&all, word).map(|network| network.name().into());
+    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: word.into() })
+}
+
+async fn change(
+    objects: &Objects,
+    pod: Target<'_>,
+    edit: impl Fn(&mut Object) -> Result<(), String>,
+) -> Result<Object, ApiError> {
+    let make = |old: &Object| {
+        let mut new = old.clone();
+        edit(&mut new).map(|()| new).map_err(ApiError::BadRequest)
+    };
+    objects.change(pod, WriteOptions::default(), make).await
+}
+
+fn is_attached(pod: &Object) -> bool {
+    let mut all = Pod::of(pod).status().container_statuses();
+    let runs = all.any(|status| status.state().running().exists());
+    runs && Pod::of(pod).status().phase() == PodPhase::Running
+        && !pod.is_deleting()
+        && containers::stopped(pod).is_none()
+}
+
+/// Waits until the pod's node reports what is expected. `None` if the pod does not run.
+async fn reported(
+    objects: &Objects,
+    target: Target<'_>,
+    pod: &Object,
+    is_expected: impl Fn(&Report) -> bool,
+) -> Result<Option<Report>, ApiError> {
+    let mut changes = objects.store.subscribe().key(target.key());
+    let wait = async {
+        objects.view(Freshness::Linearizable).await?;
+        loop {
+            let now = changes.view().get(target.key().as_bytes()).and_then(shared_object);
+            let Some(now) = now.filter(|now| now.uid() == pod.uid() && is_attached(now)) else {
+                return Ok(None);
+            };
+            if let Some(report) = Report::of(&now).filter(&is_expected) {
+                return Ok(Some(report));
+            }
+            changes.changed().await.map_err(|_| ApiError::Unavailable("the agent is stopping".into()))?;
+        }
+    };
+    tokio::time::timeout(NODE_TIMEOUT, wait).await.unwrap_or_else(|_| {
+        let node = Pod::of(pod).spec().node_name();
+        Err(ApiError::OutcomeUnknown(format!(
+            "node {node} has not confirmed the change. It is stored, and takes effect when that node is reachable: see 'skein node ls'"
+        )))
+    })
+}

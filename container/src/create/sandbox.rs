@@ -1,0 +1,269 @@
+//! Translates a container's networks, ports, names and shared namespaces.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+
+use api::containers::sandbox::{Endpoint, Link, Sandbox};
+use api::containers::{HOSTNAME, names};
+use api::names::is_label;
+use api::network;
+use bollard_stubs::models::{EndpointSettings, PortBinding};
+use serde_json::{Value, json};
+
+use super::{Draft, leftovers, list, positive, set, switch};
+use crate::ports;
+
+pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
+    let mut sandbox =
+        Sandbox { shm_size: positive(&mut draft.host.shm_size, "--shm-size")?, ..Sandbox::default() };
+    let mode = draft.host.network_mode.take().unwrap_or_default();
+    let mode = if switch(&mut draft.config.network_disabled) { "none".into() } else { mode };
+    let mut requested: BTreeMap<String, EndpointSettings> = draft
+        .config
+        .networking_config
+        .take()
+        .and_then(|all| all.endpoints_config)
+        .into_iter()
+        .flatten()
+        .collect();
+    let is_special = matches!(mode.as_str(), "host" | "none") || mode.starts_with("container:");
+    let endpoints = if is_special {
+        requested.retain(|name, settings| {
+            ![&mode, "", "default"].contains(&name.as_str()) || leftovers::is_set(&json!(settings))
+        });
+        if requested.keys().any(|name| ![&mode, "", "default"].contains(&name.as_str())) {
+            return Err(format!("--network {mode} cannot be combined with other networks"));
+        }
+        if !requested.is_empty() || !list(&mut draft.host.links).is_empty() {
+            draft.warn(format!("aliases, addresses and links have no effect with --network {mode}"));
+        }
+        (mode == "none").then(Vec::new)
+    } else {
+        endpoints(draft, &mode, requested, &mut sandbox.links)?
+    };
+    if mode == "host" {
+        draft.spec()["hostNetwork"] = json!(true);
+    }
+    if let Some(word) = mode.strip_prefix("container:") {
+        sandbox.network_of = Some(draft.neighbour("--network", word)?.uid().into());
+    }
+    publish(draft, is_special.then_some(&mode))?;
+    resolver(draft, &mut sandbox)?;
+    namespaces(draft, &mut sandbox)?;
+    sandbox.store_with(&mut draft.result.pod, endpoints);
+    draft.result.needs_new_nodes |= Sandbox::of(&draft.result.pod)? != Sandbox::default();
+    Ok(())
+}
+
+/// The network that `mode` names comes first. `None` if the request says nothing about networks.
+fn endpoints(
+    draft: &mut Draft<'_>,
+    mode: &str,
+    mut requested: BTreeMap<String, EndpointSettings>,
+    links: &mut Vec<Link>,
+) -> Result<Option<Vec<Endpoint>>, String> {
+    let mut texts = list(&mut draft.host.links);
+    let is_named = !matches!(mode, "" | "default");
+    let first = requested.remove_entry(mode);
+    let first = first.or_else(|| {
+        (is_named || (requested.is_empty() && !mode.is_empty()))
+            .then(|| (mode.into(), EndpointSettings::default()))
+    });
+    let mut all: Vec<Endpoint> = Vec::new();
+    for (word, mut settings) in first.into_iter().chain(requested) {
+        texts.extend(list(&mut settings.links));
+        let network = (draft.context.network)(if word == "bridge" { network::DEFAULT } else { &word })?;
+        let (endpoint, warnings) = endpoint(network, settings)?;
+        draft.result.warnings.extend(warnings);
+        match all.iter_mut().find(|known| known.network == endpoint.network) {
+            // The mode may name a network by its ID, and the settings by its name.
+            Some(known)
+                if *known == (Endpoint { network: endpoint.network.clone(), ..Endpoint::default() }) =>
+            {
+                *known = endpoint
+            }
+            Some(_) => return Err(format!("network {} is given twice", endpoint.network)),
+            None => all.push(endpoint),
+        }
+    }
+    for text in texts {
+        let (word, alias) = text.split_once(':').unwrap_or((&text, &text));
+        let other = (draft.context.container)(word).map_err(|why| format!("--link: {why}"))?;
+        let link = Link {
+            container: names::shown(&other.0).into(),
+            alias: alias.rsplit('/').next().unwrap_or(alias).into(),
+        };
+        if !network::is_name(&link.alias) {
+            return Err(format!("the alias of --link {text:?} {}", network::NAME));
+        }
+        if !links.contains(&link) {
+            links.push(link);
+        }
+    }
+    Ok(Some(all).filter(|all| !all.is_empty()))
+}
+
+/// Also returns warnings about the settings that have no effect.
+pub(crate) fn endpoint(
+    network: String,
+    mut settings: EndpointSettings,
+) -> Result<(Endpoint, Vec<String>), String> {
+    let mut aliases = list(&mut settings.aliases);
+    aliases.dedup();
+    if let Some(wrong) = aliases.iter().find(|alias| !network::is_name(alias)) {
+        return Err(format!("--network-alias {wrong:?} {}", network::NAME));
+    }
+    let address = settings.ipam_config.as_mut().and_then(|config| set(&mut config.ipv4_address));
+    let repeated = set(&mut settings.ip_address);
+    let address = address
+        .or(repeated)
+        .map(|text| text.parse().map_err(|_| format!("--ip {text:?} is not an IPv4 address")));
+    let mac = set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
+    settings.network_id = None;
+    let warnings = leftovers::judge(&json!(settings))?;
+    let endpoint = Endpoint { network, aliases, address: address.transpose()?, mac };
+    endpoint.mac_bytes().map(|_| (endpoint, warnings))
+}
+
+/// `special` is the network mode of a container that has no address of its own.
+fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String> {
+    let mut bindings = draft.host.port_bindings.take().unwrap_or_default();
+    let (mut exposed, publish_all) =
+        (list(&mut draft.config.exposed_ports), switch(&mut draft.host.publish_all_ports));
+    match special {
+        Some(_) if bindings.is_empty() && !publish_all => return Ok(()),
+        Some(mode) if mode.starts_with("container:") => {
+            return Err(format!(
+                "a container with --network {mode} cannot publish ports: publish them on that container"
+            ));
+        }
+        Some(mode) => {
+            draft.warn(format!("published ports are ignored with --network {mode}"));
+            return Ok(());
+        }
+        None if publish_all => {
+            let declared = draft.context.image["ExposedPorts"].as_object().into_iter().flatten();
+            exposed.extend(declared.map(|(port, _)| port.clone()).filter(|port| ports::is_supported(port)));
+        }
+        None => {}
+    }
+    bindings.values_mut().flatten().for_each(|all| move_to_ipv4(draft, all));
+    let mut addresses = bindings.values().flatten().flatten().filter_map(|one| one.host_ip.as_deref());
+    if let Some(address) = addresses.find(|address| address.parse::<Ipv6Addr>().is_ok()) {
+        return Err(format!(
+            "cannot publish a port on [{address}]: IPv6 is not supported; use an IPv4 address"
+        ));
+    }
+    let (ports, open) = ports::translate(bindings, &exposed, publish_all)?;
+    draft.container()["ports"] = ports;
+    draft.result.open_ports = open;
+    Ok(())
+}
+
+/// Publishes a port on `[::]` on all IPv4 addresses instead, unless another binding has that port on IPv4.
+fn move_to_ipv4(draft: &mut Draft<'_>, all: &mut Vec<PortBinding>) {
+    let is_ipv6 = |one: &PortBinding| {
+        one.host_ip.as_ref().is_some_and(|text| text.parse() == Ok(Ipv6Addr::UNSPECIFIED))
+    };
+    let moved: Vec<PortBinding> = all.extract_if(.., |one| is_ipv6(one)).collect();
+    for binding in moved {
+        let warning = "IPv6 is not supported: ports on [::] are published on IPv4 only".to_string();
+        if !draft.result.warnings.contains(&warning) {
+            draft.warn(warning);
+        }
+        if all.iter().all(|other| other.host_port != binding.host_port) {
+            all.push(PortBinding { host_ip: Some("0.0.0.0".into()), ..binding });
+        }
+    }
+}
+
+/// The host name, `/etc/hosts` and `/etc/resolv.conf`.
+fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
+    let hostname = set(&mut draft.config.hostname);
+    let (mut aliases, mut dns) = (Vec::new(), json!({}));
+    for text in list(&mut draft.host.extra_hosts) {
+        match text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']']))) {
+            Some((name, "host-gateway")) if network::is_name(name) => sandbox.gateway_names.push(name.into()),
+            Some((name, address)) if address.parse::<IpAddr>().is_ok() => {
+                aliases.push(json!({"ip": address, "hostnames": [name]}))
+            }
+            _ => return Err(format!("invalid --add-host {text:?}: use NAME:ADDRESS or NAME:host-gateway")),
+        }
+    }
+    let servers = list(&mut draft.host.dns);
+    if let Some(wrong) = servers.iter().find(|server| server.parse::<IpAddr>().is_err()) {
+        return Err(format!("--dns {wrong:?} is not an IP address"));
+    }
+    let options = list(&mut draft.host.dns_options).into_iter().map(|option| match option.split_once(':') {
+        Some((name, value)) => json!({"name": name, "value": value}),
+        None => json!({"name": option}),
+    });
+    let searches = list(&mut draft.host.dns_search);
+    for (field, value) in [
+        ("nameservers", json!(servers)),
+        ("searches", json!(searches)),
+        ("options", options.collect::<Value>()),
+    ] {
+        if leftovers::is_set(&value) {
+            dns[field] = value;
+        }
+    }
+    let has_own = hostname.is_some()
+        || !aliases.is_empty()
+        || !sandbox.gateway_names.is_empty()
+        || leftovers::is_set(&dns);
+    if sandbox.network_of.is_some() && has_own {
+        return Err("--hostname, --add-host and --dns cannot be used with --network container:NAME: set them on that container".into());
+    }
+    match hostname {
+        Some(name) if is_label(&name) => draft.spec()["hostname"] = json!(name),
+        Some(name) if name.len() < 64 && names::of_object(&name).is_ok() => draft.annotate(HOSTNAME, name),
+        Some(name) => {
+            return Err(format!(
+                "invalid --hostname {name:?}: use at most 63 letters, digits, '_', '.' and '-'"
+            ));
+        }
+        None => {}
+    }
+    for (field, value) in [("hostAliases", json!(aliases)), ("dnsConfig", dns)] {
+        if leftovers::is_set(&value) {
+            draft.spec()[field] = value;
+        }
+    }
+    Ok(())
+}
+
+fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
+    let init = switch(&mut draft.host.init);
+    match draft.host.pid_mode.take().unwrap_or_default().as_str() {
+        "" if init => draft.spec()["shareProcessNamespace"] = json!(true),
+        "" => {}
+        // A namespace that exists has its own first process, which reaps orphans.
+        "host" => draft.spec()["hostPID"] = json!(true),
+        mode if let Some(word) = mode.strip_prefix("container:") => {
+            sandbox.pid_of = Some(draft.neighbour("--pid", word)?.uid().into())
+        }
+        mode => return Err(format!("invalid --pid {mode:?}: use host or container:NAME")),
+    }
+    let ipc = draft.host.ipc_mode.take().unwrap_or_default();
+    match ipc.as_str() {
+        "" | "private" | "shareable" => {}
+        "none" => draft.warn("--ipc none is treated as private: the container has a /dev/shm"),
+        "host" => draft.spec()["hostIPC"] = json!(true),
+        mode if let Some(word) = mode.strip_prefix("container:") => {
+            sandbox.ipc_of = Some(draft.neighbour("--ipc", word)?.uid().into())
+        }
+        mode => {
+            return Err(format!("invalid --ipc {mode:?}: use private, shareable, host or container:NAME"));
+        }
+    }
+    if (ipc == "host" || sandbox.ipc_of.is_some()) && sandbox.shm_size.take().is_some() {
+        draft.warn(format!("--shm-size has no effect with --ipc {ipc}, which shares /dev/shm"));
+    }
+    let sysctls: BTreeMap<String, String> = draft.host.sysctls.take().into_iter().flatten().collect();
+    if !sysctls.is_empty() {
+        let sysctls = sysctls.into_iter().map(|(name, value)| json!({"name": name, "value": value}));
+        draft.spec()["securityContext"] = json!({"sysctls": sysctls.collect::<Value>()});
+    }
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! Docker's view of networks: the create request, the inspect response, and connecting and disconnecting containers.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::containers::sandbox::{self, Endpoint, Sandbox};
+use api::containers::{self, names};
+use api::network::{DEFAULT, Network};
+use api::typed::{Pod, PodPhase};
+use serde_json::{Map, Value, json};
+
+use crate::create::leftovers::is_set;
+use crate::labels;
+
+/// The network with this name, or else the one whose ID starts with it.
+pub fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, String> {
+    let name = if word == "bridge" { DEFAULT } else { word };
+    let by_id =
+        || all.iter().find(|network| word.len() >= 12 && containers::id(&network.0).starts_with(word));
+    all.iter().find(|network| network.name() == name).or_else(by_id).ok_or_else(|| {
+        format!("network {word} not found: list networks with 'skein network ls', or create it with 'skein network create {word}'")
+    })
+}
+
+/// Translates Docker's create request into a Network. Also returns warnings about the fields that have no effect.
+pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
+    let mut take = |pointer: &str| request.pointer_mut(pointer).map(Value::take).filter(is_set);
+    let name = take("/Name").ok_or("the request names no network")?;
+    if let Some(driver) = take("/Driver").filter(|driver| driver != "bridge" && driver != "overlay") {
+        return Err(format!(
+            "the network driver {driver} is not supported: use bridge or overlay, or run the container with --network host"
+        ));
+    }
+    if take("/IPAM/Config/1").is_some() || take("/EnableIPv6").is_some() {
+        return Err("a network has exactly one subnet, which is IPv4: omit --ipv6 and further subnets".into());
+    }
+    let given = [
+        ("cidr", "/IPAM/Config/0/Subnet"),
+        ("gateway", "/IPAM/Config/0/Gateway"),
+        ("internal", "/Internal"),
+        ("vni", "/VNI"),
+    ];
+    let spec: Map<String, Value> =
+        given.into_iter().filter_map(|(field, from)| Some((field.into(), take(from)?))).collect();
+    let mut network = Object(
+        json!({"apiVersion": "skein.dev/v1", "kind": "Network", "metadata": {"name": name}, "spec": spec}),
+    );
+    let given = request["Labels"].as_object().into_iter().flatten();
+    labels::store(&mut network, given.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").into())));
+    let ignored = [
+        ("/Options", "--opt"),
+        ("/IPAM/Options", "--ipam-opt"),
+        ("/IPAM/Config/0/IPRange", "--ip-range"),
+        ("/IPAM/Config/0/AuxiliaryAddresses", "--aux-address"),
+        ("/Ingress", "--ingress"),
+        ("/ConfigOnly", "--config-only"),
+        ("/ConfigFrom", "--config-from"),
+    ];
+    let ignored = ignored
+        .into_iter()
+        .filter(|(pointer, _)| request.pointer(pointer).is_some_and(is_set))
+        .map(|(_, flag)| flag);
+    let driver = request["IPAM"]["Driver"]
+        .as_str()
+        .filter(|name| !matches!(*name, "" | "default"))
+        .map(|_| "--ipam-driver");
+    let ipv4 = (request["EnableIPv4"] == false).then_some("--ipv4=false");
+    Ok((
+        network,
+        ignored
+            .chain(driver)
+            .chain(ipv4)
+            .map(|flag| format!("{flag} is not supported and has no effect"))
+            .collect(),
+    ))
+}
+
+/// A network and those of `pods` that have an address in it.
+pub fn inspect(network: &Object, pods: &[Object]) -> Value {
+    let cidr = Network::of(network).map(|range| range.cidr);
+    let up = pods
+        .iter()
+        .filter(|pod| !matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed));
+    let members = up.filter_map(|pod| {
+        let cidr = cidr?;
+        let address = sandbox::addresses(pod).into_iter().find(|address| cidr.contains(*address))?;
+        let mac = sandbox::attached(pod).into_iter().find(|one| one.address == address.to_string()).map(|one| one.mac);
+        let shown = json!({
+            "Name": names::shown(&pod.0), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
+            "IPv4Address": format!("{address}/{}", cidr.length()), "IPv6Address": "", "MacAddress": mac.unwrap_or_default(),
+        });
+        Some((containers::id(&pod.0), shown))
+    });
+    let fields = [("Subnet", "/spec/cidr"), ("Gateway", "/spec/gateway")]
+        .map(|(name, from)| (name, network.text(from)));
+    let config: BTreeMap<&str, &str> = fields.into_iter().filter(|(_, text)| !text.is_empty()).collect();
+    json!({
+        "Name": network.name(), "Id": containers::id(&network.0), "Created": network.text("/metadata/creationTimestamp"),
+        "Scope": "cluster", "Driver": "overlay", "EnableIPv6": false, "Internal": network.0["spec"]["internal"] == true,
+        "Attachable": true, "IPAM": {"Driver": "default", "Config": [config]}, "VNI": network.int("/spec/vni"),
+        "Containers": members.collect::<Value>(), "Labels": labels::of(&network.0), "Options": {},
+    })
+}
+
+/// Translates Docker's `EndpointSettings`, which may be null. Also returns warnings.
+pub fn endpoint(network: &str, settings: Value) -> Result<(Endpoint, Vec<String>), String> {
+    let settings: Option<_> =
+        serde_json::from_value(settings).map_err(|error| format!("invalid endpoint settings: {error}"))?;
+    crate::create::sandbox::endpoint(network.into(), settings.unwrap_or_default())
+}
+
+/// Adds a network to a pod. `usual` is the network of its namespace.
+pub fn connect(pod: &mut Object, usual: &str, endpoint: Endpoint) -> Result<(), String> {
+    change(pod, usual, |all, name| {
+        if all.iter().any(|known| known.network == endpoint.network) {
+            return Err(format!("container {name} is already connected to network {}", endpoint.network));
+        }
+        all.push(endpoint);
+        Ok(())
+    })
+}
+
+pub fn disconnect(pod: &mut Object, usual: &str, network: &str) -> Result<(), String> {
+    change(pod, usual, |all, name| {
+        let index = all.iter().position(|known| known.network == network);
+        all.remove(index.ok_or_else(|| format!("container {name} is not connected to network {network}"))?);
+        Ok(())
+    })
+}
+
+fn change(
+    pod: &mut Object,
+    usual: &str,
+    edit: impl FnOnce(&mut Vec<Endpoint>, &str) -> Result<(), String>,
+) -> Result<(), String> {
+    let (mut sandbox, name) = (Sandbox::of(pod)?, names::shown(&pod.0));
+    if Pod::of(pod).spec().host_network() {
+        return Err(format!("container {name} uses the host's network: recreate it without --network host"));
+    }
+    if sandbox.network_of.is_some() {
+        return Err(format!(
+            "container {name} shares the network of another container: change that one's networks"
+        ));
+    }
+    // It stays in the network of its address, even if its namespace has moved to another.
+    let has_address = |one: &sandbox::Attached| sandbox.networks.is_none() && !one.address.is_empty();
+    let actual =
+        sandbox::attached(pod).into_iter().find(has_address).filter(|_| sandbox::Report::of(pod).is_some());
+    let mut all = sandbox.endpoints(pod, actual.as_ref().map_or(usual, |one| &one.endpoint.network));
+    edit(&mut all, name)?;
+    sandbox.networks = Some(all);
+    sandbox.store(pod);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_field_of_a_create_request_is_honoured_refused_or_warned_about() {
+        let ipam = json!({"Driver": "default", "Config": [{"Subnet": "10.50.0.0/16", "Gateway": "10.50.0.254", "IPRange": "10.50.1.0/24"}]});
+        let request =
+            json!({"Name": "n", "Internal": true, "IPAM": ipam, "Labels": {"path": "/a b"}, "Options": {}});
+        let (network, warnings) = create(request).unwrap();
+        assert_eq!(
+            network.0["spec"],
+            json!({"cidr": "10.50.0.0/16", "gateway": "10.50.0.254", "internal": true})
+        );
+        assert_eq!(warnings, ["--ip-range is not supported and has no effect"]);
+        assert_eq!(inspect(&network, &[])["Labels"], json!({"path": "/a b"}));
+        for wrong in
+            [json!({"Name": "n", "Driver": "macvlan"}), json!({"Name": "n", "EnableIPv6": true}), json!([])]
+        {
+            assert!(create(wrong).is_err());
+        }
+    }
+
+    #[test]
+    fn a_container_keeps_its_first_network_and_aliases_when_it_gets_another() {
+        let metadata = json!({"name": "c", "annotations": {api::network::ALIASES: "web"}});
+        let mut pod = Object(json!({"metadata": metadata, "spec": {}}));
+        let back = endpoint("back", json!({"Aliases": ["db"]})).unwrap().0;
+        connect(&mut pod, "team", back.clone()).unwrap();
+        let all = Sandbox::of(&pod).unwrap().networks.unwrap();
+        assert_eq!(
+            json!(all),
+            json!([{"network": "team", "aliases": ["web"]}, {"network": "back", "aliases": ["db"]}])
+        );
+        assert!(connect(&mut pod, "team", back).unwrap_err().contains("already connected"));
+        ["team", "back"].into_iter().for_each(|name| disconnect(&mut pod, "team", name).unwrap());
+        assert!(disconnect(&mut pod, "team", "team").unwrap_err().contains("not connected"));
+    }
+}

@@ -1,0 +1,124 @@
+//! Name resolution as a particular pod sees it: in several networks, with links, and with its own upstream servers.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use super::DOMAIN;
+use super::records::{Meaning, Named, Records};
+use crate::net::Ipv4Net;
+
+/// A pod whose address does not say everything about its queries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Client {
+    /// The ranges of all its networks. The first that has a name answers.
+    pub networks: Vec<Ipv4Net>,
+    /// Its namespace, if the server applies the search list in its place.
+    pub namespace: Option<String>,
+    /// Replaces the node's search domains.
+    pub search: Option<Vec<String>>,
+    /// Its own aliases for other names, in lower case.
+    pub links: Vec<(String, String)>,
+    pub upstream: Upstream,
+}
+
+/// Where a client's queries for names outside the cluster go.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Upstream {
+    /// To the node's servers.
+    #[default]
+    Node,
+    /// To these servers. With a network namespace they are sent from there, so they reach only what the client does.
+    Own { servers: Vec<SocketAddr>, netns: Option<PathBuf> },
+}
+
+/// The records that one client sees.
+pub struct Scope<'a> {
+    pub(super) networks: Vec<&'a Records>,
+    pub(super) client: Option<&'a Client>,
+    pub(super) node_search: &'a [String],
+}
+
+impl<'a> Scope<'a> {
+    /// Looks up `name`, which must be in lower case and have no trailing dot.
+    pub fn find(&self, name: &str) -> Meaning<'a> {
+        let links = self.client.iter().flat_map(|client| &client.links);
+        let name = links.into_iter().find(|(alias, _)| alias == name).map_or(name, |(_, target)| target);
+        let namespace = self.client.and_then(|client| client.namespace.as_ref());
+        let expanded = namespace.into_iter().flat_map(|namespace| {
+            [
+                format!("{name}.{namespace}.svc.{DOMAIN}"),
+                format!("{name}.svc.{DOMAIN}"),
+                format!("{name}.{DOMAIN}"),
+            ]
+        });
+        // An entry without records is only the ancestor of a name.
+        let with_records = |name: &str| {
+            let mut all = self.networks.iter().map(|records| records.find(name));
+            all.find(|found| matches!(found, Meaning::Known(named) if **named != Named::default()))
+        };
+        let found = expanded.into_iter().find_map(|name| with_records(&name)).or_else(|| with_records(name));
+        found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(Meaning::Foreign)
+    }
+
+    /// The names to ask upstream for before `name` itself. A name with dots may have been meant as absolute.
+    pub(super) fn completions(&self, name: &str) -> Vec<String> {
+        let is_short = !name.is_empty() && !name.contains('.');
+        let Some(client) = self.client.filter(|client| is_short && client.namespace.is_some()) else {
+            return Vec::new();
+        };
+        let domains = client.search.as_deref().unwrap_or(self.node_search);
+        domains.iter().map(|domain| format!("{name}.{domain}")).collect()
+    }
+
+    pub(super) fn upstream(&self) -> &'a Upstream {
+        static NOWHERE: Upstream = Upstream::Own { servers: Vec::new(), netns: None };
+        match self.client.map_or(&Upstream::Node, |client| &client.upstream) {
+            // A query would carry data out of an internal network.
+            Upstream::Node | Upstream::Own { netns: None, .. }
+                if self.networks.iter().all(|records| records.is_internal) =>
+            {
+                &NOWHERE
+            }
+            upstream => upstream,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::dns::NamedPod;
+
+    #[test]
+    fn a_client_resolves_short_names_and_links_in_all_its_networks_and_in_no_other() {
+        let network = |name: &str, second: u8| {
+            let address = Ipv4Addr::new(10, second, 0, 2);
+            let pod = NamedPod { namespace: "n".into(), address, names: vec![format!("in-{name}")] };
+            (Ipv4Net::around(address, 16), Records::build(name, [], [&pod]))
+        };
+        let [(_, default), front, back] = [network("default", 42), network("front", 44), network("back", 45)];
+        let client = Client {
+            networks: vec![front.0, back.0],
+            namespace: Some("n".into()),
+            links: vec![("db".into(), "in-back".into()), ("other".into(), "in-default".into())],
+            ..Client::default()
+        };
+        let (both, single) = (Ipv4Addr::new(10, 44, 0, 9), Ipv4Addr::new(10, 44, 0, 8));
+        let records = default.beside(vec![front, back]).with_clients([(both, client)].into());
+        let records = records.with_search(&["lan".into()]);
+        let is_known = |from, name| matches!(records.seen_by(from).find(name), Meaning::Known(_));
+        for name in ["in-front", "in-back", "in-back.back", "in-back.n", "in-back.n.svc.cluster.local", "db"]
+        {
+            assert!(is_known(both, name), "{name}");
+            assert_eq!(is_known(single, name), name == "in-front", "{name}");
+        }
+        for name in ["in-default", "other", "n", "svc"] {
+            assert_eq!(records.seen_by(both).find(name), Meaning::Foreign, "{name}");
+        }
+        assert_eq!(records.seen_by(both).completions("nas"), ["nas.lan"]);
+        assert!(records.seen_by(both).completions("example.com").is_empty());
+        assert!(records.seen_by(single).completions("nas").is_empty());
+    }
+}

@@ -8,6 +8,8 @@ mod budget;
 pub(crate) mod catalog;
 mod change;
 mod commit;
+pub(crate) mod container_claims;
+pub(crate) mod container_requests;
 mod create;
 mod definition;
 pub(crate) mod delete;

@@ -68,6 +68,7 @@ pub(crate) struct ApiServer {
     pub recovery: Arc<Recovery>,
     pub images: Arc<Images>,
     pub access: Arc<PodAccess>,
+    pub events: skein_api::containers::events::ContainerEvents,
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,
     pub monitor: Arc<crate::monitor::Monitor>,

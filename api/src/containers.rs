@@ -1,6 +1,13 @@
 //! The annotations that mark a pod as a Docker-style container: a single container that keeps its files and
 //! can be stopped and restarted.
 
+pub mod lifecycle;
+pub mod names;
+pub mod process;
+pub mod sandbox;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::Object;
@@ -50,6 +57,26 @@ pub const ANONYMOUS_PREFIX: &str = "anonymous-";
 
 pub fn said<'a>(pod: &'a Object, name: &str) -> Option<&'a str> {
     pod.0["metadata"]["annotations"][name].as_str()
+}
+
+/// Parses an annotation that holds JSON. A missing one is the default.
+fn read<T: DeserializeOwned + Default>(pod: &Object, name: &str) -> Result<T, String> {
+    let parsed = said(pod, name).map(serde_json::from_str).transpose();
+    parsed.map(Option::unwrap_or_default).map_err(|error| format!("invalid annotation {name}: {error}"))
+}
+
+/// The default is not stored.
+fn write<T: Serialize + Default + PartialEq>(pod: &mut Object, name: &str, value: &T) {
+    if *value != T::default() {
+        pod.set_annotation(name, &json!(value).to_string());
+    } else if let Some(all) = pod.0["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+        all.remove(name);
+    }
+}
+
+/// A container's ID: its pod's UID without dashes.
+pub fn id(pod: &Value) -> String {
+    pod["metadata"]["uid"].as_str().unwrap_or("").replace('-', "")
 }
 
 pub fn is(pod: &Object, name: &str) -> bool {

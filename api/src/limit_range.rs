@@ -133,16 +133,27 @@ fn check(
     names.dedup();
     for name in names {
         let ((request, limit), text) = (amounts(name), |amount: Quantity| format(name, amount));
+        let not = |amount: Option<Quantity>| {
+            amount.map_or(String::new(), |amount| format!(", not {}", text(amount)))
+        };
         let given = || request.into_iter().chain(limit);
         if let Some(min) = item.min().quantity(name)
             && (request.is_none() || given().any(|amount| amount < min))
         {
-            found.push(format!("{subject} must request at least {} of {name}", text(min)));
+            found.push(format!(
+                "{subject} must request at least {} of {name}{}",
+                text(min),
+                not(given().min().filter(|least| *least < min))
+            ));
         }
         if let Some(max) = item.max().quantity(name)
             && (limit.is_none() || given().any(|amount| amount > max))
         {
-            found.push(format!("{subject} must be limited to at most {} of {name}", text(max)));
+            found.push(format!(
+                "{subject} must be limited to at most {} of {name}{}",
+                text(max),
+                not(given().max().filter(|most| *most > max))
+            ));
         }
         if let Some(ratio) = item.max_limit_request_ratio().quantity(name)
             && request.zip(limit).is_none_or(|(request, limit)| {

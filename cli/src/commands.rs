@@ -21,6 +21,7 @@ mod discovery;
 mod doctor;
 mod durations;
 mod error;
+mod events;
 mod exec;
 mod explain;
 mod expose;
@@ -124,7 +125,9 @@ enum Command {
     Diff(diff::Diff),
     /// Show the fields of a resource kind, with their types and defaults.
     Explain(explain::Explain),
-    /// Create a resource from arguments or from manifests.
+    /// Create a resource from arguments or manifests, or a container from an image.
+    ///
+    /// 'skein create [OPTIONS] IMAGE' is short for 'skein container create'.
     Create(create::Create),
     /// Create a Service for a workload or pod.
     Expose(expose::Expose),
@@ -134,8 +137,8 @@ enum Command {
     Get(get::Get),
     /// Show the details and events of a resource.
     Describe(describe::Describe),
-    /// List recent events.
-    Events(get::Events),
+    /// List recent events, or follow the events of containers.
+    Events(events::Events),
     /// Print the logs of a container.
     Logs(logs::Logs),
     /// Run a command in a running container.
@@ -177,6 +180,8 @@ enum Command {
     Auth(auth::Auth),
     /// Create and run a container from an image.
     Run(Box<run::Run>),
+    /// Rename a container.
+    Rename(containers::Rename),
     /// List containers.
     Ps(containers::Ps),
     /// Stop running containers.
@@ -187,6 +192,10 @@ enum Command {
     Restart(containers::Stop),
     /// Send a signal to containers.
     Kill(containers::Kill),
+    /// Freeze all processes of containers.
+    Pause(containers::Named),
+    /// Resume paused containers.
+    Unpause(containers::Named),
     /// Remove containers.
     Rm(containers::Rm),
     /// Wait for containers to exit, or with --for, for a condition on resources.
@@ -260,7 +269,11 @@ enum Command {
     /// Generate the man pages.
     Man(manual::Man),
     /// Print the version and commit of this binary.
-    Version,
+    Version {
+        /// Output format: 'json' or a Go template, such as '{{.Client.Version}}' or '{{.Server.Version}}'.
+        #[arg(short, long)]
+        format: Option<String>,
+    },
 }
 
 /// The commit that this binary was built from, if `build.rs` found one.
@@ -321,11 +334,14 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Uncordon(nodes) => nodes.uncordon(&client).await?,
         Command::Drain(drain) => drain.run(&client).await?,
         Command::Run(run) => return Ok(run.run(&client).await),
+        Command::Rename(rename) => rename.run(&client).await?,
         Command::Ps(ps) => ps.run(&client).await?,
         Command::Stop(stop) => stop.run(&client).await?,
         Command::Start(start) => return start.run(&client).await,
         Command::Restart(stop) => stop.restart(&client).await?,
         Command::Kill(kill) => kill.run(&client).await?,
+        Command::Pause(named) => named.pause(&client, true).await?,
+        Command::Unpause(named) => named.pause(&client, false).await?,
         Command::Rm(rm) => rm.run(&client).await?,
         Command::Wait(wait) => wait.run(&client).await?,
         Command::Port(named) => named.port(&client).await?,
@@ -357,7 +373,8 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Rmi(rmi) => rmi.run(&client).await?,
         Command::Completion(completion) => completion.run()?,
         Command::Man(man) => man.run()?,
-        Command::Version => println!("{}", version()),
+        Command::Version { format: None } => println!("{}", version()),
+        Command::Version { format: Some(format) } => info::print_versions(&client, &format).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -100,7 +100,9 @@ pub fn build(
     }
     wish.labels.iter().for_each(|(name, value)| draft.insert("Labels", name, json!(value)));
     if let Some(path) = &wish.export {
-        build.export(&draft, Path::new(path)).map_err(|error| LineError { line: 0, why: format!("--output: {error}") })?;
+        build
+            .export(&draft, Path::new(path))
+            .map_err(|error| LineError { line: 0, why: format!("--output: {error}") })?;
     }
     draft.seal(store).map_err(whole)
 }

@@ -138,7 +138,9 @@ impl Instruction {
 
     pub fn check_supported(&self) -> Result<(), String> {
         let found = self.flags.iter().find(|(name, _)| UNSUPPORTED.contains(&(self.keyword, name)));
-        found.map_or(Ok(()), |(name, _)| Err(format!("{} does not support --{name}: remove the flag", self.keyword)))
+        found.map_or(Ok(()), |(name, _)| {
+            Err(format!("{} does not support --{name}: remove the flag", self.keyword))
+        })
     }
 
     /// The values of a flag.

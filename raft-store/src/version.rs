@@ -40,6 +40,8 @@ pub const MONITORING: Version = Version(5);
 pub const HEALING: Version = Version(5);
 /// Added managed fields, custom resources, admission webhooks, quotas and more built-in kinds.
 pub const EXTENSIONS: Version = Version(5);
+/// Added Docker's remaining container options, several networks for a container, and its full life cycle.
+pub const CONTAINERS: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

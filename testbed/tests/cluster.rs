@@ -11,6 +11,8 @@ mod api;
 mod api_client;
 #[path = "cluster/applications.rs"]
 mod applications;
+#[path = "cluster/build_contexts.rs"]
+mod build_contexts;
 #[path = "cluster/builds.rs"]
 mod builds;
 #[path = "cluster/cli_compatibility.rs"]
@@ -23,6 +25,14 @@ mod cluster_network;
 mod conformance;
 #[path = "cluster/container_data.rs"]
 mod container_data;
+#[path = "cluster/container_files.rs"]
+mod container_files;
+#[path = "cluster/container_lifecycle.rs"]
+mod container_lifecycle;
+#[path = "cluster/container_networks.rs"]
+mod container_networks;
+#[path = "cluster/container_requests.rs"]
+mod container_requests;
 #[path = "cluster/containers.rs"]
 mod containers;
 #[path = "cluster/controllers.rs"]

@@ -17,6 +17,7 @@ use std::process::Command;
 /// Who may use whom among our crates. `testbed` sees all.
 const ARROWS: &[(&str, &[&str])] = &[
     ("api", &[]),
+    ("container", &["api"]),
     ("custom", &["api"]),
     ("raft-store", &[]),
     ("netfabric", &["api"]),
@@ -24,9 +25,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("images", &["api"]),
     ("runtime", &["images"]),
     ("control", &["api", "raft-store"]),
-    ("agent", &["api", "custom", "raft-store", "netfabric", "ingress", "images", "runtime", "control"]),
+    (
+        "agent",
+        &["api", "container", "custom", "raft-store", "netfabric", "ingress", "images", "runtime", "control"],
+    ),
     ("scenario", &["api"]),
-    ("cli", &["api", "agent", "runtime", "scenario"]),
+    ("cli", &["api", "agent", "container", "images", "runtime", "scenario"]),
     (
         "testbed",
         &[

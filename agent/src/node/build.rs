@@ -46,7 +46,13 @@ pub async fn run(
     let _building = builder.images.building.read().await;
     // Files that are exported need no image, unless it was given a name.
     let is_kept = request.options.export.is_none() || !request.tags.is_empty();
-    let host = Host { builder: builder.clone(), network: request.network, hosts: request.hosts, lines, tasks: Handle::current() };
+    let host = Host {
+        builder: builder.clone(),
+        network: request.network,
+        hosts: request.hosts,
+        lines,
+        tasks: Handle::current(),
+    };
     let building = clock::blocking(move || {
         let built = images::build::build(
             &request.options,

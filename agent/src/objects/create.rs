@@ -4,10 +4,11 @@ use api::document::Document;
 use api::errors::ApiError;
 use api::kinds::Kind;
 use api::webhooks::Operation;
-use api::{idle, keys};
+use api::{Object, idle, keys};
 use raft_store::View;
 use serde_json::json;
 
+use super::container_claims::Locks;
 use super::guards::Write;
 use super::rules::Rules;
 use super::{Freshness, MAX_ATTEMPTS, Objects, Part, WriteOptions, Written};
@@ -22,6 +23,18 @@ impl Objects {
         namespace: &str,
         body: Document,
         options: WriteOptions,
+    ) -> Result<Written, ApiError> {
+        self.create_with(kind, namespace, body, options, |_, _| Ok(Locks::default())).await
+    }
+
+    /// At each attempt, `complete` fills in what depends on other objects, and names the locks that keep it valid.
+    pub async fn create_with(
+        &self,
+        kind: &'static Kind,
+        namespace: &str,
+        body: Document,
+        options: WriteOptions,
+        complete: impl Fn(&mut Object, &View) -> Result<Locks, ApiError>,
     ) -> Result<Written, ApiError> {
         let model = self.model(kind).await?;
         let (mut object, mut warnings) = model.decode(body, options.field_validation)?;
@@ -41,6 +54,7 @@ impl Objects {
             }
             let view = self.view_with_namespace(kind, namespace).await?;
             let mut new = object.clone();
+            let locks = complete(&mut new, &view)?;
             hooks.mutate(&view, None, &mut new).await?;
             admission::prepare_create(kind, namespace, &mut new, clock::wall(), &clock::uuid());
             model.default(&mut new);
@@ -63,7 +77,7 @@ impl Objects {
                 }
                 checked => checked?,
             };
-            let extra = model.expect_open(&view, extra)?;
+            let extra = model.expect_open(&view, locks.take(&view, extra))?;
             let stored = commit::encode(&opener, &*model.stored(&new).await?, options)?;
             let key = keys::object(kind, namespace, new.name());
             let mut plan = extra.expect_absent(&key).put(&key, stored);

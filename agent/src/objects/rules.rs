@@ -66,7 +66,7 @@ const BASE: Rules = Rules {
     outlives_finalizers: |_| false,
 };
 
-static RULES: [Rules; 29] = [
+static RULES: [Rules; 30] = [
     Rules {
         kind: typed::CustomResourceDefinition::ID,
         prepare: definition::prepare,
@@ -116,7 +116,10 @@ static RULES: [Rules; 29] = [
         preserve: namespace::preserve,
         warnings: |object, _, _| proxies::namespace_warnings(object),
         is_deletable: |name| !namespace::DEFAULTS.contains(&name),
-        on_terminating: |object, _, _| object.set(&["status", "phase"], json!("Terminating")),
+        on_terminating: |object, _, _| {
+            object.set(&["status", "phase"], json!("Terminating"));
+            object.metadata_mut().remove("deletionGracePeriodSeconds");
+        },
         outlives_finalizers: |_| true,
         ..BASE
     },
@@ -134,7 +137,7 @@ static RULES: [Rules; 29] = [
                 new,
                 view,
             ),
-            Some(_) => Ok(TransactionBuilder::new()),
+            Some(old) => super::container_claims::check_rename(old, new, view),
         },
         warnings: pod::missing_account,
         grace: pod::grace,
@@ -186,7 +189,10 @@ static RULES: [Rules; 29] = [
     },
     Rules {
         kind: typed::PersistentVolume::ID,
-        prepare: |volume| pending(volume, "kubernetes.io/pv-protection"),
+        prepare: |volume| {
+            pending(volume, "kubernetes.io/pv-protection");
+            volume.set(&["status", "lastPhaseTransitionTime"], json!(duration::rfc3339(clock::wall())));
+        },
         ..BASE
     },
     Rules { kind: typed::StorageClass::ID, is_deletable: |name| name != control::LOCAL_PATH, ..BASE },
@@ -202,6 +208,11 @@ static RULES: [Rules; 29] = [
         kind: typed::CronJob::ID,
         prepare: |object| object.0["status"] = json!({}),
         preserve: |old, new| keep_schedule(old, new, clock::wall()),
+        ..BASE
+    },
+    Rules {
+        kind: typed::HorizontalPodAutoscaler::ID,
+        prepare: |object| object.0["status"] = json!({"currentMetrics": null, "desiredReplicas": 0}),
         ..BASE
     },
     Rules { kind: typed::PodDisruptionBudget::ID, prepare: disruption_budget, ..BASE },

@@ -262,7 +262,8 @@ impl Admission<'_> {
                 if is_last && seen.as_ref() == new.as_deref() {
                     continue;
                 }
-                let Some((version, review)) = self.ask(view, webhook, name, old, new.as_deref()).await?
+                let Some((version, review)) =
+                    self.ask(view, (webhook, true), name, old, new.as_deref()).await?
                 else {
                     continue;
                 };
@@ -300,7 +301,7 @@ impl Admission<'_> {
         let configurations = self.configurations(view, ValidatingWebhookConfiguration::KIND);
         let mut calls = Vec::new();
         for webhook in all_of(&configurations) {
-            calls.push(self.ask(view, webhook, name, old, new));
+            calls.push(self.ask(view, (webhook, false), name, old, new));
         }
         futures_util::future::join_all(calls).await.into_iter().try_for_each(|answer| answer.map(drop))
     }
@@ -310,7 +311,7 @@ impl Admission<'_> {
     async fn ask(
         &self,
         view: &View,
-        webhook: Webhook<'_>,
+        (webhook, may_patch): (Webhook<'_>, bool),
         name: &str,
         old: Option<&Object>,
         new: Option<&Object>,
@@ -332,7 +333,10 @@ impl Admission<'_> {
             let timeout = Duration::from_secs(webhook.timeout_seconds().unwrap_or(10).unsigned_abs());
             let config = webhook.client_config().json();
             let response = crate::webhooks::call(&self.objects.store, config, review.body(), timeout).await;
-            response.and_then(|response| review.set_response(response)).map(|()| true).map_err(Failure::Call)
+            response
+                .and_then(|response| review.set_response(response, may_patch))
+                .map(|()| true)
+                .map_err(Failure::Call)
         };
         match answered.await {
             Ok(true) => {}

@@ -155,6 +155,9 @@ impl Asked {
                     .chain(lists)
                     .collect();
             }
+            ("create", ["containers", namespace, name, "connect" | "disconnect"]) => {
+                core("patch", "pods", namespace, name)
+            }
             ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
             // These start pods or send packets.
             ("get", ["doctor"] | ["network", "check"]) | ("create", ["locate", _]) => {
@@ -196,6 +199,10 @@ impl Asked {
             ("create", ["nodes", _, "copy-images"]) => own("update", "images"),
             ("get", ["nodes", name, "usage"]) => core(verb, "nodes/stats", "", name),
             ("delete", ["nodes", name]) => core(verb, "nodes", "", name),
+            // The handler also requires `create` on the claims of new volumes.
+            ("create", ["containers", namespace]) => core(verb, "pods", namespace, ""),
+            ("get", ["containers", namespace, name]) => core(verb, "pods", namespace, name),
+            ("create", ["containers", namespace, name, "rename"]) => core("patch", "pods", namespace, name),
             ("get", ["containers", namespace, name, "usage"]) => core(verb, "pods", namespace, name),
             ("get", ["containers", namespace, name, "changes"]) | ("create", ["exec", namespace, name]) => {
                 core("create", "pods/exec", namespace, name)
@@ -203,13 +210,18 @@ impl Asked {
             ("create", ["containers", namespace, name, "commit"]) => {
                 return vec![core(verb, "pods/exec", namespace, name), own(verb, "images")];
             }
-            ("create", ["containers", namespace, name, "start" | "stop" | "restart" | "kill"]) => {
-                core("patch", "pods", namespace, name)
-            }
+            (
+                "create",
+                ["containers", namespace, name, "start" | "stop" | "restart" | "kill" | "pause" | "unpause"],
+            ) => core("patch", "pods", namespace, name),
+            ("get", ["container-events"]) => core("watch", "pods", "", ""),
+            ("get", ["container-events", namespace]) => core("watch", "pods", namespace, ""),
             ("get", ["deleted-pods", namespace]) => core(verb, "pods/log", namespace, ""),
             ("get", ["deleted-pods", namespace, name] | ["deleted-pods", namespace, name, "log"]) => {
                 core(verb, "pods/log", namespace, name)
             }
+            ("create", ["copy", namespace, name]) => core(verb, "pods/exec", namespace, name),
+            ("create", ["logs", namespace, name]) => core("get", "pods/log", namespace, name),
             ("create", ["attach", namespace, name]) => core(verb, "pods/attach", namespace, name),
             ("create", ["port-forward", namespace, name]) => core(verb, "pods/portforward", namespace, name),
             _ => Attributes::everything(),

@@ -9,10 +9,13 @@ mod images;
 pub(crate) mod machine_usage;
 pub(crate) mod maintenance;
 pub(crate) mod network;
+pub(crate) mod new_containers;
 mod nodes;
 mod rebalancing;
 mod status;
 pub(crate) mod users;
+
+use std::sync::Arc;
 
 use api::errors::ApiError;
 use api::skein_v1::{EvictionResumed, JoinToken, RegistryInfo};
@@ -30,9 +33,15 @@ use crate::cluster::Cluster;
 use crate::doctor;
 use crate::members::join;
 use crate::server::ApiServer;
+use new_containers::{Options, Scope};
 
 /// Answers one request; `rest` is the path below `/skein/v1/`.
-pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Request<Incoming>) -> Reply {
+pub async fn answer(
+    server: &ApiServer,
+    caller: &Arc<Caller>,
+    rest: &str,
+    request: Request<Incoming>,
+) -> Reply {
     let (cluster, user) = (&server.cluster, &caller.user);
     let query = Query::parse(request.uri().query());
     let parts: Vec<&str> = rest.split('/').collect();
@@ -73,6 +82,10 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
             let addresses = cluster.network().dns_addresses().map(|address| address.to_string()).into();
             http::reply(200, &RegistryInfo { ca: cluster.identity.ca_certificate.clone(), addresses })
         }
+        (Method::POST, ["containers", namespace, name, verb @ ("connect" | "disconnect")]) => {
+            network::endpoints::answer(&server.objects.on_behalf_of(caller), namespace, name, verb, request)
+                .await
+        }
         (Method::GET, ["network", "check"]) => network::check(cluster, &server.fabric).await,
         (Method::GET, ["network", "subnets"]) => network::subnets(),
         (Method::POST, ["users"]) => users::add(&server.objects, request).await,
@@ -85,8 +98,24 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         (Method::PUT, ["repositories", name @ ..]) => {
             users::share(&server.objects, None, &name.join("/"), request).await
         }
+        (Method::POST, ["containers", namespace]) => {
+            let (scope, body) = (Scope { server, caller, namespace }, read(request).await?);
+            let written = scope.create(body, &Options::of(&query)).await?;
+            Ok(http::with_warnings(http::json(201, &written.object.0), &written.warnings))
+        }
+        (Method::GET, ["containers", namespace, name]) => {
+            Ok(http::json(200, &Scope { server, caller, namespace }.inspect(name).await?))
+        }
+        (Method::POST, ["containers", namespace, name, "rename"]) => {
+            let scope = Scope { server, caller, namespace };
+            Ok(http::json(200, &scope.rename(name, query.get("name").unwrap_or("")).await?.object.0))
+        }
         (Method::GET, ["containers", namespace, name, "usage"]) => {
             containers::usage(&server.access, namespace, name, query.get("container")).await
+        }
+        (Method::GET, ["container-events"]) => containers::events::answer(&server.events, None, &query),
+        (Method::GET, ["container-events", namespace]) => {
+            containers::events::answer(&server.events, Some(namespace), &query)
         }
         (Method::GET, ["deleted-pods", namespace]) => {
             pod_streams::deleted::list(&server.access, namespace, "").await
@@ -109,6 +138,12 @@ pub async fn answer(server: &ApiServer, caller: &Caller, rest: &str, request: Re
         }
         (Method::POST, ["exec", namespace, pod]) => {
             pod_streams::exec(&server.access, namespace, pod, request).await
+        }
+        (Method::POST, ["copy", namespace, pod]) => {
+            pod_streams::copy(&server.access, namespace, pod, request).await
+        }
+        (Method::POST, ["logs", namespace, pod]) => {
+            pod_streams::own_log(&server.access, namespace, pod, request).await
         }
         (Method::POST, ["attach", namespace, pod]) => {
             pod_streams::attach(&server.access, namespace, pod, request).await

@@ -122,6 +122,7 @@ pub(super) async fn start(
         cluster: cluster.clone(),
         keyring: keyring.clone(),
         recovery: server.recovery.clone(),
+        access: server.access.clone(),
         incarnations: Arc::default(),
         pings: pings.clone(),
         gossip,
@@ -143,6 +144,7 @@ pub(super) async fn start(
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
     spawn(drills::target::run(server.drills.clone()));
+    spawn(server.events.clone().record(store.clone()));
     spawn(backup::run(cluster.clone()));
     spawn(keyring::keeper::publish(keyring.clone()));
     spawn(members::renewal::run(keyring, credential));
@@ -167,7 +169,7 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(worker::run(host.clone(), events));
     spawn(worker::claims::run(cluster.clone(), objects.clone()));
     spawn(fabric::substitute::run(cluster.clone(), ingress.clone()));
-    spawn(dns::run(cluster.clone()));
+    spawn(dns::run(cluster.clone(), fabric.clone()));
     spawn(node::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
     spawn(node::ingress::acme::run(cluster.clone(), objects.clone()));
     spawn(shutdown::run(host));
@@ -195,6 +197,7 @@ fn api_server(
         recovery: Arc::new(Recovery::load(cluster.clone())),
         images: images.clone(),
         access: Arc::new(access),
+        events: Default::default(),
         builder: Arc::new(builder),
         monitor: monitor.clone(),
         fabric: fabric.clone(),
@@ -276,11 +279,10 @@ pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::E
 /// The pods that an earlier agent attached.
 async fn attached(runtime: &Runtime, addresses: &Addresses, config: &Config) -> Vec<LocalPod> {
     let known = runtime.pods().await;
-    let local = known.iter().filter(|pod| pod.sandboxed && !pod.spec.host_network).filter_map(|pod| {
+    let local = known.iter().filter(|pod| pod.sandboxed && !pod.spec.host_network).flat_map(|pod| {
         let uid = pod.spec.uid.as_str();
         let netns = config.run.join("netns").join(uid);
-        let address = addresses.get(uid)?;
-        Some(fabric::local_pod(&pod.spec, address, netns))
+        fabric::local_pods(&pod.spec, &addresses.leases(uid), &netns)
     });
     local.collect()
 }

@@ -69,6 +69,10 @@ fn a_build_request_keeps_its_field_names() {
         "dockerfile": "FROM a", "context": "/c", "ignore": "i", "args": {"a": "1"}, "labels": {"l": "2"},
         "secrets": {"s": [3]}, "target": "t", "noCache": true,
     });
-    let request = json!({"wish": options, "tags": ["b"], "network": "n"});
-    assert_eq!(json!(from_value::<BuildRequest>(request.clone()).unwrap()), request);
+    let mut request = json!({"wish": options, "tags": ["b"], "network": "n"});
+    let parsed = json!(from_value::<BuildRequest>(request.clone()).unwrap());
+    // Earlier clients omit these.
+    request["hosts"] = json!([]);
+    (request["wish"]["contexts"], request["wish"]["export"]) = (json!({}), json!(null));
+    assert_eq!(parsed, request);
 }

@@ -259,6 +259,7 @@ fn resources(at: &str, resources: &Value, causes: &mut Vec<Cause>) {
             }
         }
     }
+    let written = |amount: &Value| amount.as_str().map_or(amount.to_string(), String::from);
     for (name, value) in resources["requests"].as_object().into_iter().flatten() {
         if let (Some(request), Some(limit)) = (amount("requests", name), amount("limits", name))
             && request > limit
@@ -266,7 +267,10 @@ fn resources(at: &str, resources: &Value, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(
                 &format!("{at}.resources.requests"),
                 value,
-                &format!("must be less than or equal to {name} limit of {limit}"),
+                &format!(
+                    "must be less than or equal to {name} limit of {}",
+                    written(&resources["limits"][name])
+                ),
             ));
         }
     }

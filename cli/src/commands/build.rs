@@ -126,7 +126,9 @@ fn host_entry(text: &str) -> Result<(String, String), String> {
     let entry = text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']'])));
     let is_address = |text: &str| text == "host-gateway" || text.parse::<std::net::IpAddr>().is_ok();
     let entry = entry.filter(|(name, address)| api::network::is_name(name) && is_address(address));
-    entry.map(|(name, address)| (name.into(), address.into())).ok_or("use NAME:ADDRESS or NAME:host-gateway".into())
+    entry
+        .map(|(name, address)| (name.into(), address.into()))
+        .ok_or("use NAME:ADDRESS or NAME:host-gateway".into())
 }
 
 impl Builder {
@@ -152,7 +154,10 @@ impl Build {
             return Err(CommandError::Usage("pushing needs a name for the image: add --tag".into()));
         }
         self.warn_about_ignored_flags();
-        let keeps_git = self.build_arg.iter().any(|arg| matches!(arg.strip_prefix("BUILDKIT_CONTEXT_KEEP_GIT_DIR="), Some("1" | "true")));
+        let keeps_git = self
+            .build_arg
+            .iter()
+            .any(|arg| matches!(arg.strip_prefix("BUILDKIT_CONTEXT_KEEP_GIT_DIR="), Some("1" | "true")));
         let context = Context::of(&self.context, keeps_git).await?;
         let dockerfile = self.dockerfile(&context)?;
         let mut request = self.request(&context, &dockerfile)?;
@@ -192,23 +197,42 @@ impl Build {
     fn warn_about_ignored_flags(&self) {
         let flags = [
             (self.rm.contains(&false), "--rm, --force-rm, --load and --layers cannot be switched off"),
-            (self.provenance.iter().any(|value| value != "false"), "--provenance and --sbom have no effect: images get no attestations"),
-            (!self.cache_from.is_empty(), "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache"),
+            (
+                self.provenance.iter().any(|value| value != "false"),
+                "--provenance and --sbom have no effect: images get no attestations",
+            ),
+            (
+                !self.cache_from.is_empty(),
+                "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache",
+            ),
         ];
         flags.into_iter().filter(|(is_given, _)| *is_given).for_each(|(_, warning)| output::warn(warning));
     }
 
     /// Adds the contexts of `--build-context`. Those that were fetched last as long as the result.
-    async fn name_contexts(&self, named: &mut BTreeMap<String, String>, keeps_git: bool) -> Result<Vec<Context>, CommandError> {
+    async fn name_contexts(
+        &self,
+        named: &mut BTreeMap<String, String>,
+        keeps_git: bool,
+    ) -> Result<Vec<Context>, CommandError> {
         let mut contexts = Vec::new();
         for text in &self.build_context {
-            let wrong = || CommandError::Usage(format!("invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"));
-            let (name, source) = text.split_once('=').filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:")).ok_or_else(wrong)?;
+            let wrong = || {
+                CommandError::Usage(format!(
+                    "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
+                ))
+            };
+            let (name, source) = text
+                .split_once('=')
+                .filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:"))
+                .ok_or_else(wrong)?;
             if source.starts_with("docker-image://") {
                 named.insert(name.into(), source.into());
                 continue;
             }
-            let context = Some(Context::of(source, keeps_git).await?).filter(|context| context.dockerfile.is_none()).ok_or_else(wrong)?;
+            let context = Some(Context::of(source, keeps_git).await?)
+                .filter(|context| context.dockerfile.is_none())
+                .ok_or_else(wrong)?;
             named.insert(name.into(), context.directory.to_string_lossy().into());
             contexts.push(context);
         }
@@ -217,15 +241,32 @@ impl Build {
 
     /// With a fetched context, `--file` is a path in it.
     fn dockerfile(&self, context: &Context) -> Result<Dockerfile, CommandError> {
-        let usual = || ["Dockerfile", "dockerfile", "Containerfile"].into_iter().find(|name| context.directory.join(name).exists());
-        let missing = || CommandError::NotFound(format!("no Dockerfile found in {}: specify one with -f FILE", self.context));
+        let usual = || {
+            ["Dockerfile", "dockerfile", "Containerfile"]
+                .into_iter()
+                .find(|name| context.directory.join(name).exists())
+        };
+        let missing = || {
+            CommandError::NotFound(format!(
+                "no Dockerfile found in {}: specify one with -f FILE",
+                self.context
+            ))
+        };
         let (path, name) = match (self.file.clone(), &context.dockerfile) {
-            (Some(file), _) if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() => {
-                return Err(CommandError::Usage("standard input cannot be both the context and the Dockerfile".into()));
+            (Some(file), _)
+                if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() =>
+            {
+                return Err(CommandError::Usage(
+                    "standard input cannot be both the context and the Dockerfile".into(),
+                ));
             }
-            (Some(file), Some(piped)) if file == Path::new("-") && self.context == "-" => (piped.clone(), file),
+            (Some(file), Some(piped)) if file == Path::new("-") && self.context == "-" => {
+                (piped.clone(), file)
+            }
             (None, Some(piped)) => (piped.clone(), self.context.clone().into()),
-            (Some(file), piped) if piped.is_some() || !context.is_fetched() || file == Path::new("-") => (file.clone(), file),
+            (Some(file), piped) if piped.is_some() || !context.is_fetched() || file == Path::new("-") => {
+                (file.clone(), file)
+            }
             (file, _) => {
                 let name = file.or_else(|| usual().map(PathBuf::from)).ok_or_else(missing)?;
                 let own = Path::new(&self.context).join(&name);
@@ -241,7 +282,8 @@ impl Build {
             context.directory.join(".dockerignore"),
             context.directory.join(".containerignore"),
         ];
-        let is_usable = |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
+        let is_usable =
+            |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
         let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| text(path))?;
         let args = self.build_arg.iter().filter_map(|text| match text.split_once('=') {
             Some((name, value)) => Some((name.into(), value.into())),
@@ -259,7 +301,12 @@ impl Build {
             no_cache: self.no_cache,
             ..BuildOptions::default()
         };
-        Ok(BuildRequest { options, tags: self.tag.clone(), network: self.network.clone(), hosts: self.add_host.clone() })
+        Ok(BuildRequest {
+            options,
+            tags: self.tag.clone(),
+            network: self.network.clone(),
+            hosts: self.add_host.clone(),
+        })
     }
 }
 

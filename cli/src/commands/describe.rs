@@ -6,6 +6,7 @@
 mod nodes;
 mod page;
 mod pods;
+mod quotas;
 #[cfg(test)]
 mod tests;
 
@@ -90,6 +91,15 @@ impl Describe {
                 let query =
                     format!("?labelSelector={}", escape(&format!("kubernetes.io/service-name={name}")));
                 nodes::service(object, &self.list(client, "endpointslices", &query).await?)
+            }
+            "ResourceQuota" => quotas::quota(object),
+            "LimitRange" => quotas::limit_range(object),
+            "Namespace" => {
+                let all = async |kind| {
+                    let list = super::if_allowed(client.get(&resources::kind(kind)?.path(Some(name))).await)?;
+                    Ok::<_, CommandError>(items(list.unwrap_or_default()))
+                };
+                quotas::namespace(object, &all("resourcequotas").await?, &all("limitranges").await?)
             }
             "Secret" => return Ok(text(&without_content(object))),
             _ => return Ok(text(object)),

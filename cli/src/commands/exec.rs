@@ -107,7 +107,7 @@ impl Attach {
     pub async fn run(mut self, client: &Client) -> Result<ExitCode, CommandError> {
         // As in Docker, attaching uses the stdin and TTY settings that the container was created with.
         if let Ok(pod) = pods::found(client, &self.options.scope.namespace, &self.pod).await
-            && super::run::is_container(&pod)
+            && pods::is_container(&pod)
         {
             let container = &pod["spec"]["containers"][0];
             self.options.stdin |= container["stdin"] == true;

@@ -22,7 +22,7 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "Container commands",
-        "run ps logs exec attach cp start stop restart kill rm wait port inspect stats prune container volume",
+        "run ps logs exec attach cp start stop restart kill pause unpause rename rm wait port inspect stats prune container volume",
     ),
     (
         "Image commands",

@@ -18,9 +18,6 @@ use Hint::{Instead, Kubectl, Workaround};
 const COMPOSE: Hint = Workaround(
     "convert the Compose file to manifests with 'kompose convert', then run 'skein apply -f DIRECTORY'",
 );
-const ONE_NETWORK: Hint = Instead(
-    "the network of a container cannot be changed: recreate it with 'skein run --network NAME IMAGE'",
-);
 const NOMAD_JOB: Hint = Instead("write a Kubernetes Deployment or Job, then run 'skein apply -f FILE'");
 const SEARCH: Hint = Instead("search on the website of the registry, then run 'skein pull IMAGE'");
 const INIT: Hint = Instead("'skein init' creates a cluster with this machine as its first node");
@@ -50,22 +47,15 @@ const TABLE: &[(&str, Hint)] = &[
     ("compose", COMPOSE),
     ("up", COMPOSE),
     ("down", Instead("'skein delete -f FILE' deletes what 'skein apply -f FILE' created")),
-    ("network connect", ONE_NETWORK),
-    ("network disconnect", ONE_NETWORK),
-    ("container create", Instead("'skein run -d IMAGE' creates and starts a container")),
     ("container update", UNCHANGED),
-    ("container rename", UNCHANGED),
     ("update", UNCHANGED),
-    ("rename", UNCHANGED),
-    ("pause", Workaround("'skein stop NAME' stops a container and keeps its files")),
-    ("unpause", Instead("'skein start NAME' starts a stopped container")),
     ("search", SEARCH),
     (
         "context",
         Instead("skein uses kubeconfig contexts: select one with --context, or a local agent with --socket"),
     ),
     ("system df", Instead("'skein images' lists the images with their sizes")),
-    ("system events", Instead("'skein events -A' lists recent events")),
+    ("system events", Instead("'skein events --filter type=container' follows the events of containers")),
     ("system info", Instead("'skein info' shows a summary of the cluster")),
     ("secret create", Instead("use 'skein create secret generic NAME --from-file=FILE'")),
     ("secret ls", Instead("'skein get secrets' lists them")),

@@ -61,7 +61,7 @@ impl Tag {
 
 /// Ensures that the cluster has an image before a container needs it, using the caller's credentials. Returns
 /// the reference for the pod, which differs from `name` only for an image ID.
-pub async fn ready(client: &Client, name: &str, when: &str) -> Result<String, CommandError> {
+pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Result<String, CommandError> {
     let list = client.get(&resources::kind("images")?.path(None)).await?;
     let mut images = list["items"].as_array().into_iter().flatten();
     let id = format!("sha256:{}", name.trim_start_matches("sha256:"));
@@ -88,6 +88,7 @@ pub async fn ready(client: &Client, name: &str, when: &str) -> Result<String, Co
                 "the cluster has no image {name}: pull it with 'skein pull {name}'"
             )));
         }
+        _ if quiet => {}
         _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
     }
     transfer::Pull::silently(client, name).await.map(|()| name.into())

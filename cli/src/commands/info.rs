@@ -4,11 +4,28 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::top::capacity;
 use super::{CommandError, Output, cluster, resources};
 use crate::client::Client;
+use crate::output;
+
+/// `skein version --format`. The agent is asked only if the template may need it.
+pub async fn print_versions(client: &Client, format: &str) -> Result<(), CommandError> {
+    let own = json!({"Version": env!("CARGO_PKG_VERSION"), "GitCommit": super::COMMIT.unwrap_or(""), "Os": "linux", "Arch": api::ARCHITECTURE});
+    let mut versions = json!({"Client": own});
+    if format.contains("Server") || !format.contains("Client") {
+        let server = client.get("/version").await?;
+        let text = |field: &str| server[field].as_str().unwrap_or("");
+        let (os, architecture) = text("platform").split_once('/').unwrap_or_default();
+        let version = text("gitVersion").rsplit("skein").next().unwrap_or("").trim_start_matches(['-', '.']);
+        versions["Server"] = json!({"Version": version, "Os": os, "Arch": architecture});
+    }
+    let template = super::template::Template::parse(if format == "json" { "{{json .}}" } else { format })?;
+    output::raw(&(template.fill(&versions)? + "\n"));
+    Ok(())
+}
 
 pub async fn run(client: &Client) -> Result<(), CommandError> {
     let all = async |word: &str| Ok::<_, CommandError>(client.get(&resources::kind(word)?.path(None)).await?);

@@ -9,6 +9,8 @@ use clap::{Command, FromArgMatches};
 
 use super::{Skein, help, hints};
 
+mod docker_syntax;
+
 /// The arguments are not a valid command.
 #[derive(Debug)]
 pub enum ParseError {
@@ -37,9 +39,16 @@ fn with_namespace(command: Command, namespace: &'static str) -> Command {
 }
 
 fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseError> {
-    let (arguments, words) = reorder(arguments, &command);
-    let name = OsString::from("skein");
-    let parsed = command.clone().try_get_matches_from(std::iter::once(name).chain(arguments));
+    let (mut arguments, words) = reorder(docker_syntax::expand(arguments, &command), &command);
+    let leaf = words.iter().fold(&command, |at, word| at.find_subcommand(word).unwrap_or(at));
+    let parsed = loop {
+        match command.clone().try_get_matches_from([OsString::from("skein")].iter().chain(&arguments)) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::TooManyValues | ErrorKind::UnknownArgument)
+                    && docker_syntax::resolve_switch(&mut arguments, leaf) => {}
+            parsed => break parsed,
+        }
+    };
     let parsed = parsed.and_then(|matches| {
         let mut skein = Skein::from_arg_matches(&matches)?;
         skein.target.complete(&matches);
@@ -70,7 +79,7 @@ fn drop_misleading_tips(error: &mut clap::Error) {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let (typed, suggested) = (text(ContextKind::InvalidArg), text(ContextKind::SuggestedArg));
     let distance = strsim::osa_distance(&typed, &suggested);
-    if typed == "--gpus" || (distance > 2 && !suggested.starts_with(&typed)) {
+    if distance > 2 && !suggested.starts_with(&typed) {
         error.remove(ContextKind::SuggestedArg);
     }
     error.remove(ContextKind::Suggested);
@@ -154,9 +163,31 @@ mod tests {
     }
 
     #[test]
+    fn dockers_syntax_is_understood() {
+        for (typed, same) in [
+            (
+                "run --privileged=true -d=true --rm --rm=false -it=false a --rm=true",
+                "run --privileged -d -i a --rm=true",
+            ),
+            ("ps --all=1", "ps -a"),
+            ("-n b create --name job a", "container create -n b --name job a"),
+            ("create -n b node:22", "container create -n b node:22"),
+        ] {
+            assert!(read(typed).starts_with("Skein {"), "{}", read(typed));
+            assert_eq!(read(typed), read(same), "{typed}");
+        }
+        assert_eq!(read("-v"), read("--version"));
+        for kubectls in ["create -f a.yaml", "create -n b ns a", "create --filename=a.yaml"] {
+            assert!(read(kubectls).contains("command: Create("), "{}", read(kubectls));
+        }
+        assert!(read("create deplyoment a --image=b").contains("'deployment'"));
+        assert!(read("run --rm=maybe a").contains("unexpected value"));
+    }
+
+    #[test]
     fn a_flag_is_suggested_only_for_a_typo() {
         assert!(read("run --detatch a").contains("'--detach'"), "{}", read("run --detatch a"));
-        for flag in ["--gpus", "--device", "--ulimit"] {
+        for flag in ["--use-api-socket", "--replicas"] {
             let error = read(&format!("run {flag} x a"));
             assert!(error.contains(flag) && !error.contains("tip"), "{error}");
         }

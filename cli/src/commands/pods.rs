@@ -1,5 +1,7 @@
 //! Resolves a command's argument to a pod and one of its containers.
 
+pub use api::containers::id;
+use container::lookup::{find, is_named};
 use serde_json::Value;
 
 use super::{CommandError, lookup, resources};
@@ -83,33 +85,27 @@ pub fn trouble(pod: &Value) -> Option<String> {
     told.next()
 }
 
-/// The Docker-style container ID: the pod's UID without hyphens.
-pub fn id(pod: &Value) -> String {
-    pod["metadata"]["uid"].as_str().unwrap_or("").replace('-', "")
+/// Whether the pod is annotated as a Docker-style container.
+pub fn is_container(pod: &Value) -> bool {
+    pod["metadata"]["annotations"][api::containers::CONTAINER] == "true"
 }
 
 /// Finds a container's pod by name, or else by ID prefix.
 pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value, CommandError> {
     let kind = resources::kind("pods")?;
-    let name = super::containers::names::of_object(word).unwrap_or_else(|_| word.into());
-    let missing = match client.get(&resources::path(kind, namespace, &name)).await {
-        Err(error) if error.code() == Some(404) => error,
-        found => return Ok(found?),
-    };
-    let list = client.get(&kind.path(Some(namespace))).await?;
-    let pods = list["items"].as_array().into_iter().flatten();
-    let mut matching = pods.filter(|pod| word.len() >= 2 && id(pod).starts_with(word));
-    match (matching.next(), matching.next()) {
-        (Some(pod), None) => Ok(pod.clone()),
-        (Some(_), Some(_)) => {
-            Err(CommandError::Usage(format!("ambiguous ID prefix {word}: it matches several containers")))
-        }
-        (None, _) => {
-            let message =
-                format!("{}: 'skein ps -a' lists containers", missing.to_string().replace(&name, word));
-            Err(ClientError::Api { code: 404, message, object: None }.into())
-        }
+    let name =
+        api::containers::names::of_object(word.trim_start_matches('/')).unwrap_or_else(|_| word.into());
+    match client.get(&resources::path(kind, namespace, &name)).await {
+        Ok(pod) if is_named(&pod, word) => return Ok(pod),
+        Err(error) if error.code() != Some(404) => return Err(error.into()),
+        _ => {}
     }
+    let list = client.get(&kind.path(Some(namespace))).await?;
+    let pods = list["items"].as_array().map_or(&[][..], Vec::as_slice);
+    find(pods.iter(), word).map_err(CommandError::Usage)?.cloned().ok_or_else(|| {
+        let message = format!("pods {word:?} not found: 'skein ps -a' lists containers");
+        ClientError::Api { code: 404, message, object: None }.into()
+    })
 }
 
 /// The requested container, or else the pod's default. Prints a note if there are others.

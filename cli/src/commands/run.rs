@@ -1,322 +1,161 @@
-//! `skein run`: runs a Docker-style container as a pod.
+//! `skein run` and `skein container create`: send Docker's create request to the agent, which makes a pod of it.
 //!
-//! Reports progress until the container starts. Exits with the container's exit code, or with 125 if it could not run.
+//! `run` reports progress until the container starts. It exits with the container's exit code, or with 125 if that
+//! could not run.
 
-mod mounts;
+mod flags;
 mod placement;
-mod pod;
+mod request;
 mod status;
+mod unsupported;
 mod values;
-mod volumes;
 
+use std::io::Write;
 use std::process::ExitCode;
 
-use api::Object;
-use api::containers::{CONTAINER, anonymous_name, pin};
-use clap::Args;
+use clap::{ArgAction, Args};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{CommandError, containers, exec, if_allowed, images, pods, resources, volume};
-use crate::client::Client;
+use super::{CommandError, containers, exec, if_allowed, images, pods};
+use crate::client::{Client, escape};
 use crate::output;
+pub use container::state::is_lost;
+pub use flags::Flags;
 pub use placement::select_node;
-pub use status::{Status, StatusWatch, is_lost, status_of};
-pub use values::labels;
-use volumes::Mounts;
-pub use volumes::VolumeRequest;
+pub use status::{Status, StatusWatch, status_of};
 
 /// The exit code if no container ran.
 pub const NOTHING_RAN: u8 = 125;
-/// The length of a generated name's suffix.
-const SUFFIX: usize = 5;
 
-/// The flags are docker's.
 #[derive(Debug, Clone, Default, Args)]
-#[command(disable_help_flag = true, arg = clap::Arg::new("help").long("help").help("Print help").action(clap::ArgAction::Help))]
 pub struct Run {
-    /// Container name [default: generated from the image name].
-    #[arg(long)]
-    name: Option<String>,
     /// Run in the background and print the container ID.
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "attach")]
     detach: bool,
-    /// Pass standard input to the container.
-    #[arg(short, long)]
-    interactive: bool,
-    /// Allocate a pseudo-terminal.
-    #[arg(short, long)]
-    tty: bool,
-    /// Remove the container when it exits.
-    #[arg(long)]
-    rm: bool,
-    /// Set an environment variable: NAME=VALUE, or NAME to take the value from your environment.
-    #[arg(short, long, value_name = "VARIABLE")]
-    env: Vec<String>,
-    /// Read environment variables from a file of NAME=VALUE lines.
-    #[arg(long, value_name = "FILE")]
-    env_file: Vec<String>,
-    #[arg(
-        help = "Publish a container port on the node: [ADDRESS:]PORT:CONTAINER_PORT[/udp]",
-        short,
-        long,
-        value_name = "PORTS"
-    )]
-    publish: Vec<String>,
-    /// Publish every port that the image exposes on a free port of the node.
-    #[arg(short = 'P', long)]
-    publish_all: bool,
-    #[arg(
-        help = "Mount a host path or named volume: SOURCE:PATH[:ro]; PATH alone creates an anonymous volume",
-        short,
-        long,
-        value_name = "VOLUME"
-    )]
-    volume: Vec<String>,
-    #[arg(
-        help = "Attach a mount: type=bind|volume|tmpfs,source=…,target=…[,readonly][,volume-subpath=…][,tmpfs-size=…]",
-        long
-    )]
-    mount: Vec<String>,
-    #[arg(help = "Mount a tmpfs: PATH[:size=64m,mode=1770,uid=1000,noexec]", long, value_name = "PATH")]
-    tmpfs: Vec<String>,
-    /// Restart policy: no, on-failure, on-failure:RETRIES, always or unless-stopped.
-    #[arg(long, default_value = "no", value_name = "POLICY")]
-    restart: String,
-    /// Recreate the container on another node if its node fails.
-    #[arg(long)]
-    reschedule: bool,
-    /// Node to run on, or 'any' to let the scheduler choose [default: this node; with a kubeconfig, any].
-    #[arg(long)]
-    node: Option<String>,
-    /// CPU limit, such as 1.5.
-    #[arg(long, value_name = "NUMBER")]
-    cpus: Option<String>,
-    /// Memory limit, such as 512m or 2g.
-    #[arg(short, long, value_name = "SIZE")]
-    memory: Option<String>,
-    /// Maximum number of processes and threads; -1 for no limit [default: the node's limit for pods].
-    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
-    pids_limit: Option<i64>,
-    #[arg(help = "User to run as: USER[:GROUP], by name or ID", short, long)]
-    user: Option<String>,
-    /// Working directory inside the container.
-    #[arg(short, long, value_name = "PATH")]
-    workdir: Option<String>,
-    /// Override the image's entrypoint.
-    #[arg(long, value_name = "COMMAND")]
-    entrypoint: Option<String>,
-    /// Hostname of the container.
-    #[arg(short, long)]
-    hostname: Option<String>,
-    /// Set a label on the container: KEY=VALUE.
-    #[arg(short, long)]
-    label: Vec<String>,
-    /// Add Linux capabilities.
-    #[arg(long, value_name = "CAPABILITY", value_delimiter = ',')]
-    cap_add: Vec<String>,
-    /// Drop Linux capabilities.
-    #[arg(long, value_name = "CAPABILITY", value_delimiter = ',')]
-    cap_drop: Vec<String>,
-    /// Grant all capabilities and the node's devices, and make /sys and cgroups writable.
-    #[arg(long)]
-    privileged: bool,
-    /// Security option: no-new-privileges or seccomp=unconfined.
-    #[arg(long, value_name = "OPTION")]
-    security_opt: Vec<String>,
-    /// Mount the container's root file system read-only.
-    #[arg(long)]
-    read_only: bool,
-    /// Run an init process as PID 1 that reaps zombie processes.
-    #[arg(long)]
-    init: bool,
-    /// Additional DNS name in the container's network; several containers can share one.
-    #[arg(long, alias = "net-alias", value_name = "NAME")]
-    network_alias: Vec<String>,
-    /// Network to connect to (see 'skein network ls'), or 'host' for the node's network.
-    #[arg(long, visible_alias = "net")]
-    network: Option<String>,
-    /// PID namespace: 'host' shares the node's.
-    #[arg(long)]
-    pid: Option<String>,
-    /// Add an entry to /etc/hosts: NAME:ADDRESS.
-    #[arg(long, value_name = "HOST")]
-    add_host: Vec<String>,
-    /// DNS server for the container.
-    #[arg(long, value_name = "ADDRESS")]
-    dns: Vec<String>,
-    /// When to pull the image: always, missing or never.
-    #[arg(long, default_value = "missing", value_name = "WHEN")]
-    pull: String,
-    /// Seconds to wait after the stop signal before killing the container.
-    #[arg(long, default_value_t = 10, value_name = "SECONDS")]
-    stop_timeout: u32,
-    /// Namespace of the container's pod.
-    #[arg(short = 'n', long, default_value = "default")]
-    namespace: String,
-    /// The image, optionally followed by a command and arguments that override the image's.
-    #[arg(required = true, trailing_var_arg = true, num_args = 1.., value_names = ["IMAGE", "COMMAND"])]
-    words: Vec<String>,
+    /// Forward the signals that this command receives to the container.
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", value_name = "BOOL")]
+    sig_proxy: bool,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+/// A failure to run has its own exit code, so that scripts can distinguish it from the container's.
+fn exit_code(outcome: Result<ExitCode, CommandError>) -> ExitCode {
+    outcome.unwrap_or_else(|error| {
+        output::error(&error);
+        ExitCode::from(NOTHING_RAN)
+    })
 }
 
 impl Run {
-    /// A failure to run has its own exit code, so that scripts can distinguish it from the container's.
     pub async fn run(self, client: &Client) -> ExitCode {
-        match self.ran(client).await {
-            Ok(code) => code,
-            Err(error) => {
-                output::error(&error);
-                ExitCode::from(NOTHING_RAN)
-            }
-        }
-    }
-
-    async fn ran(&self, client: &Client) -> Result<ExitCode, CommandError> {
-        let usage = CommandError::Usage;
-        self.check()?;
-        let node = placement::select_node(client, self.node.as_deref()).await?;
-        let node = node.as_deref();
-        let name = match &self.name {
-            Some(name) => name.clone(),
-            None => free_name(self.image()),
-        };
-        // The working directory may have been deleted. Only relative paths need it.
-        let directory = std::env::current_dir().unwrap_or_else(|_| "/".into()).to_string_lossy().into_owned();
-        let context = pod::Context {
-            name: &name,
-            node,
-            variable: &|name| std::env::var(name).ok(),
-            lines: &|file| {
-                let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
-                Ok(text.lines().map(String::from).collect())
-            },
-            directory: &directory,
-            is_missing: &|path| self.node.is_none() && !std::path::Path::new(path).exists(),
-        };
-        let mut mounts = Mounts::of_flags(self, &context).map_err(usage)?;
-        if let Some(path) = mounts.host_path().filter(|_| client.is_remote() && self.node.is_none()) {
-            return Err(usage(format!(
-                "{path} would be mounted from a node, not from this machine: choose the node with --node, or use a named volume and 'skein cp'"
-            )));
-        }
-        let mut pod = pod::pod(self, &context).map_err(usage)?;
-        super::network::place(client, &mut pod.0, self.network.as_deref(), &self.network_alias).await?;
-        let image = self.pin_image(client, &mut pod).await?;
-        placement::publish(client, self, &image["Config"]["ExposedPorts"], &mut pod.0).await?;
-        mounts.add_declared(&image["Config"]["Volumes"]);
-        mounts.warnings().for_each(output::warn);
-        let wanted = mounts.apply(&mut pod, || anonymous_name(::agent::clock::random_u64)).map_err(usage)?;
-        match self.create(client, &pod, &wanted, node).await {
-            Ok(made) => self.follow(client, &made).await,
-            Err(error) => {
-                // The first error matters more than a failed cleanup.
-                let _ = volume::remove_anonymous(client, &self.namespace, &pod).await;
-                Err(error)
-            }
-        }
-    }
-
-    /// Pulls the image if needed, and returns its details. If the user may not, the pod's node pulls it instead.
-    async fn pin_image(&self, client: &Client, pod: &mut Object) -> Result<Value, CommandError> {
-        let lookup = async {
-            let reference = images::ready(client, self.image(), &self.pull).await?;
-            images::described_by(client, &reference).await.map(|image| (reference, image))
-        };
-        match if_allowed(lookup.await)? {
-            Some((reference, image)) => {
-                pod.0["spec"]["containers"][0]["image"] = json!(reference);
-                pin(pod, image["Id"].as_str().unwrap_or(""));
-                Ok(image)
-            }
-            None if self.publish_all => Err(CommandError::Usage(
-                "--publish-all needs the permission to inspect images: specify the ports with -p".into(),
-            )),
-            None => Ok(Value::Null),
-        }
-    }
-
-    /// Creates the volumes, then the pod.
-    async fn create(
-        &self,
-        client: &Client,
-        pod: &Object,
-        volumes: &[VolumeRequest],
-        node: Option<&str>,
-    ) -> Result<Value, CommandError> {
-        for wanted in volumes {
-            volume::ready(client, &self.namespace, wanted, node).await?;
-        }
-        let (path, name) =
-            (resources::kind("pods")?.path(Some(&self.namespace)), containers::names::shown(&pod.0));
-        let made = client.ask(Method::POST, &path, "application/json", pod.to_vec()).await;
-        let made = made.map_err(|error| match error.code() {
-            Some(409) => CommandError::Conflict(format!(
-                "the name {name:?} is in use: remove that container with 'skein rm -f {name}', or choose another --name"
-            )),
-            _ => error.into(),
-        })?;
-        made.warnings.iter().for_each(|warning| output::warn(warning));
-        Ok(made.value)
+        exit_code(self.start(client).await)
     }
 
     /// Waits for the container to start, then detaches or waits for it to exit.
-    async fn follow(&self, client: &Client, made: &Value) -> Result<ExitCode, CommandError> {
-        let mut watch = StatusWatch::of(client, made).await?;
+    async fn start(&self, client: &Client) -> Result<ExitCode, CommandError> {
+        let flags = &self.flags;
+        exec::check_terminal(flags.tty && flags.interactive && !self.detach)?;
+        let pod = flags
+            .create(client, self.detach, if self.detach { "start=true" } else { "start=true&attach=true" })
+            .await?;
+        let mut watch = StatusWatch::of(client, &pod).await?;
         if let Err(error) = watch.started().await {
-            // The start error matters more than a failed cleanup.
-            let _ = containers::delete(client, made, true).await;
+            flags.discard(client, &pod).await;
             let Some(code) = watch.cannot_run().map(|(code, _)| code) else { return Err(error) };
             output::error(&error);
             return Ok(ExitCode::from(code));
         }
         if self.detach {
-            println!("{}", pods::id(made));
+            println!("{}", pods::id(&pod));
             return Ok(ExitCode::SUCCESS);
         }
-        watch.attach(self.interactive).await
+        let [stdout, stderr] = ["stdout", "stderr"].map(|stream| flags.attaches(stream));
+        watch
+            .attach(exec::Streams { stdin: flags.interactive, stdout, stderr, signals: self.sig_proxy })
+            .await
+    }
+}
+
+impl Flags {
+    /// Creates a container without starting it, and prints its ID.
+    pub async fn run(self, client: &Client) -> ExitCode {
+        let created = async {
+            let pod = self.create(client, false, "start=false").await?;
+            if let Err(error) = StatusWatch::of(client, &pod).await?.created().await {
+                self.discard(client, &pod).await;
+                return Err(error);
+            }
+            println!("{}", pods::id(&pod));
+            Ok(ExitCode::SUCCESS)
+        };
+        exit_code(created.await)
     }
 
-    fn image(&self) -> &str {
-        self.words.first().map_or("", String::as_str)
+    /// Removes a container that is unusable. The reason matters more than a failure to remove it.
+    async fn discard(&self, client: &Client, pod: &Value) {
+        let _ = containers::delete(client, pod, true).await;
+        let _ = self.cidfile.as_ref().map(std::fs::remove_file);
     }
 
-    fn command(&self) -> &[String] {
-        match self.words.as_slice() {
-            [_, dashes, rest @ ..] if dashes == "--" => rest,
-            [_, rest @ ..] | rest => rest,
+    /// Returns the new pod. `start` holds the query parameters that say how it starts.
+    async fn create(&self, client: &Client, is_detached: bool, start: &str) -> Result<Value, CommandError> {
+        let mut request = self.request(client, is_detached).map_err(CommandError::Usage)?;
+        self.unsupported.warnings.iter().for_each(|warning| output::warn(warning));
+        let node = select_node(client, self.node.as_deref()).await?;
+        // If the user may not pull the image, the container's node does.
+        let reference = if_allowed(images::ready(client, self.image(), &self.pull, self.quiet).await)?;
+        reference.iter().for_each(|reference| request["Image"] = json!(reference));
+        let mut path = format!("/skein/v1/containers/{}?{start}", escape(&self.namespace));
+        path += &format!(
+            "&pull={}&nodePulls={}&reschedule={}",
+            escape(&self.pull),
+            reference.is_none(),
+            self.reschedule
+        );
+        for (name, value) in [("name", &self.name), ("node", &node), ("platform", &self.platform)] {
+            path.extend(value.iter().map(|value| format!("&{name}={}", escape(value))));
+        }
+        let unwritable = |error| CommandError::Usage(format!("--cidfile must name a new file: {error}"));
+        let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
+        let created =
+            client.ask(Method::POST, &path, "application/json", request.to_string().into_bytes()).await;
+        let created = created.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
+        let created = created.map_err(containers::needs_new_agent)?;
+        created.warnings.iter().for_each(|warning| output::warn(warning));
+        if let Some(mut file) = id_file {
+            file.write_all(pods::id(&created.value).as_bytes())?;
+        }
+        Ok(created.value)
+    }
+
+    /// Includes the checks that do not need the cluster.
+    fn request(&self, client: &Client, is_detached: bool) -> Result<Value, String> {
+        if self.words.get(1).is_some_and(|word| word == "--image" || word.starts_with("--image=")) {
+            return Err(
+                "'skein run' takes Docker's arguments, not kubectl's: use 'skein run -d --name NAME IMAGE'"
+                    .into(),
+            );
+        }
+        if !matches!(self.pull.as_str(), "always" | "missing" | "never") {
+            return Err(format!("invalid --pull {:?}: use always, missing or never", self.pull));
+        }
+        // The working directory may have been deleted. Only relative paths need it.
+        let directory = std::env::current_dir().unwrap_or_else(|_| "/".into());
+        let environment = request::Environment {
+            variable: &|name| std::env::var(name).ok(),
+            file: &|file| std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}")),
+            directory: &directory.to_string_lossy(),
+        };
+        let request = request::of(self, is_detached, &environment)?;
+        match request::host_path(&request).filter(|_| client.is_remote() && self.node.is_none()) {
+            Some(path) => Err(format!(
+                "{path} would be mounted from a node, not from this machine: choose the node with --node, or use a named volume and 'skein cp'"
+            )),
+            None => Ok(request),
         }
     }
-
-    /// The checks that do not need the cluster.
-    fn check(&self) -> Result<(), CommandError> {
-        let wrong = match self.words.get(1) {
-            Some(word) if word == "--image" || word.starts_with("--image=") => {
-                "'skein run' takes Docker's arguments, not kubectl's: use 'skein run -d --name NAME IMAGE'"
-            }
-            _ if self.rm && self.restart != "no" => "--rm and --restart cannot be used together: omit one",
-            _ => return exec::check_terminal(self.tty && self.interactive && !self.detach),
-        };
-        Err(CommandError::Usage(wrong.into()))
-    }
-}
-
-/// The image's base name with a unique suffix.
-fn free_name(image: &str) -> String {
-    let last = image.rsplit('/').next().unwrap_or(image).split([':', '@']).next().unwrap_or(image);
-    let plain: String = last
-        .to_lowercase()
-        .chars()
-        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
-        .take(40)
-        .collect();
-    let plain = plain.trim_matches('-');
-    let suffix = api::names::suffix(::agent::clock::random_u64(), SUFFIX);
-    if plain.is_empty() { format!("container-{suffix}") } else { format!("{plain}-{suffix}") }
-}
-
-/// Whether the pod is annotated as a Docker-style container.
-pub fn is_container(pod: &Value) -> bool {
-    pod["metadata"]["annotations"][CONTAINER] == json!("true")
 }
 
 #[cfg(test)]

@@ -10,11 +10,10 @@ use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME};
 use api::kinds::KINDS;
 use clap::Subcommand;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::containers::filters::{Filters, has_label, is_named};
 use super::containers::{labels, names, outcome, show};
-use super::run::VolumeRequest;
 use super::{CommandError, images, resources};
 use crate::client::{Client, ClientError};
 use crate::output;
@@ -36,6 +35,9 @@ pub enum Volume {
         /// Volume driver (only 'local').
         #[arg(short, long, value_parser = ["local"])]
         driver: Option<String>,
+        /// Driver option. None is supported.
+        #[arg(short, long, hide = true)]
+        opt: Vec<String>,
         /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
@@ -115,28 +117,10 @@ async fn make(
     labels: &[String],
 ) -> Result<(), CommandError> {
     let mut claim = containers::claim(&names::of_object(name).map_err(CommandError::Usage)?, sort);
-    let [labels, annotations] = super::run::labels(labels);
-    claim.set(&["metadata", "labels"], json!(labels));
-    annotations.iter().for_each(|(key, text)| claim.set_annotation(key, text));
+    container::labels::store(&mut claim, container::labels::parse(labels));
     claim.set_annotation(NAME, name);
     match client.ask(Method::POST, &claims(namespace)?, "application/json", claim.to_vec()).await {
         Err(error) if error.code() != Some(409) => Err(error.into()),
-        _ => Ok(()),
-    }
-}
-
-/// Creates a volume if needed, and fails if it is on a different node from the container.
-pub async fn ready(
-    client: &Client,
-    namespace: &str,
-    VolumeRequest { name, is_anonymous, labels }: &VolumeRequest,
-    node: Option<&str>,
-) -> Result<(), CommandError> {
-    make(client, namespace, name, if *is_anonymous { ANONYMOUS } else { NAMED }, labels).await?;
-    match (described_by(client, namespace, name).await?["Node"].as_str(), node) {
-        (Some(own), Some(node)) if !own.is_empty() && own != node => Err(CommandError::Conflict(format!(
-            "volume {name} is on node {own}: use '--node {own}' to run the container there"
-        ))),
         _ => Ok(()),
     }
 }
@@ -164,16 +148,7 @@ async fn described(client: &Client, claim: &Value) -> Result<Value, CommandError
             .unwrap_or_default(),
         None => Value::Null,
     };
-    let spec = &volume["spec"];
-    let place = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
-    let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
-    let is_one =
-        rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
-    Ok(json!({
-        "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": place.unwrap_or(""),
-        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels(claim), "Options": null,
-        "Node": rule["values"][0].as_str().filter(|_| is_one).unwrap_or(""),
-    }))
+    Ok(container::inspect::volume(claim, &volume))
 }
 
 /// Maps each claim that a pod or workload references to one of its users.
@@ -192,7 +167,7 @@ impl Users {
                 let pods =
                     [object, &object["spec"]["template"], &object["spec"]["jobTemplate"]["spec"]["template"]];
                 let volumes = pods.into_iter().filter_map(|pod| pod["spec"]["volumes"].as_array()).flatten();
-                let what = if super::run::is_container(object) { "container" } else { kind.singular };
+                let what = if super::pods::is_container(object) { "container" } else { kind.singular };
                 for claim in
                     volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
                 {
@@ -288,7 +263,11 @@ pub async fn prune(
 impl Volume {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            Volume::Create { name, label, driver: _, namespace } => {
+            Volume::Create { opt, .. } if !opt.is_empty() => {
+                let why = "--opt is not supported: mount the device or share on the node, and use 'skein run -v DIRECTORY:PATH'";
+                return Err(CommandError::Usage(why.into()));
+            }
+            Volume::Create { name, label, namespace, .. } => {
                 let sort = if name.is_some() { NAMED } else { ANONYMOUS };
                 let name =
                     name.unwrap_or_else(|| api::names::generate("volume-", ::agent::clock::random_u64()));

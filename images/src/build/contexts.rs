@@ -9,9 +9,9 @@ use serde_json::json;
 
 use super::{Build, Draft, StepError, copy, sources};
 use crate::dockerfile::ignore::Ignore;
+use crate::layer;
 use crate::layer::pack::{self, Entry};
 use crate::layer::view::Node;
-use crate::layer;
 
 /// Unpacks a tar archive, compressed or not, into an empty directory. Returns `false` if the file is not an archive.
 pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
@@ -34,7 +34,9 @@ impl Build<'_> {
         let (mut draft, tree) = (Draft::default(), sources::tree(root(path)?, &Ignore::default())?);
         let made = self.cached(&draft, json!(["CONTEXT", self.sum(&tree, false)?]), || {
             let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
-            Ok(self.store.put_layer(&tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect())?)
+            Ok(self
+                .store
+                .put_layer(&tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect())?)
         })?;
         draft.push(json!({"created_by": "a build context"}), Some(made))?;
         Ok(draft)

@@ -102,9 +102,16 @@ impl Recipe {
 
     /// Resolves a name to a named context, to a stage by name or number, or else to an image.
     pub(super) fn named(&self, name: &str) -> Base {
-        let short = |name: &str| name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest").to_string();
+        let short = |name: &str| {
+            name.trim_start_matches("docker.io/")
+                .trim_start_matches("library/")
+                .trim_end_matches(":latest")
+                .to_string()
+        };
         if let Some((_, source)) = self.contexts.iter().find(|(own, _)| short(own) == short(name)) {
-            return source.strip_prefix("docker-image://").map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
+            return source
+                .strip_prefix("docker-image://")
+                .map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
         }
         match self.find(name).or(name.parse().ok().filter(|index| *index < self.stages.len())) {
             Some(index) => Base::Stage(index),

@@ -7,9 +7,9 @@ use std::thread::Builder;
 
 use crate::world::World;
 use crate::{
-    api, applications, builds, cli_compatibility, containers, create, distribution, image_commands, images,
-    interactive_commands, kubectl_streams, node, pod_lifecycle, ports, probes, registry, rollouts, secrets,
-    services, stateful_and_daemon_sets, store_stream, volumes, watch, workloads,
+    api, applications, builds, cli_compatibility, container_lifecycle, containers, create, distribution,
+    image_commands, images, interactive_commands, kubectl_streams, node, pod_lifecycle, ports, probes,
+    registry, rollouts, secrets, services, stateful_and_daemon_sets, store_stream, volumes, watch, workloads,
 };
 
 /// Only cases with this in their names.
@@ -43,11 +43,19 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         api::who_shows_no_certificate_of_the_cluster_is_told_unauthorized,
         api::the_socket_is_for_root_alone,
         api::pages_of_a_list_show_one_moment_whichever_agent_is_asked,
+        container_lifecycle::a_created_container_holds_no_port_and_runs_only_when_started,
+        container_lifecycle::a_health_check_sets_the_status_and_writes_only_its_changes,
+        container_lifecycle::a_paused_container_is_frozen_until_it_is_resumed_or_stopped,
         containers::docker_s_words_run_stop_start_and_remove_containers,
         containers::docker_s_words_and_output_pass_unchanged,
         containers::docker_s_run_ends_with_the_reason_where_nothing_can_run,
         containers::docker_s_restarts_and_stops_come_to_an_end,
         containers::docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims,
+        crate::container_requests::concurrent_requests_get_distinct_ports_and_names,
+        crate::container_requests::a_renamed_container_frees_its_name,
+        crate::container_requests::the_create_route_takes_dockers_request,
+        crate::container_requests::rm_asks_on_a_terminal_before_it_reaches_other_nodes,
+        crate::build_contexts::contexts_come_from_git_archives_and_names,
         builds::what_one_machine_builds_the_others_run_and_find_in_the_cache,
         builds::a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine,
         builds::a_commit_holds_what_its_container_changed_and_nothing_more,

@@ -81,13 +81,16 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
 async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
     let Builder { images, runtime, fabric, addresses } = &*host.builder;
     let (cluster, is_alone) = (&images.cluster, network == Some("none"));
-    let (gateways, fixed): (Vec<_>, Vec<_>) = host.hosts.iter().partition(|(_, address)| address == "host-gateway");
-    let aliases: Vec<_> = fixed.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
+    let (gateways, fixed): (Vec<_>, Vec<_>) =
+        host.hosts.iter().partition(|(_, address)| address == "host-gateway");
+    let aliases: Vec<_> =
+        fixed.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
     let mut pod = Object(json!({
         "metadata": {"name": NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_alone)}},
         "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": NAME}]},
     }));
-    Sandbox { gateway_names: gateways.iter().map(|(name, _)| name.clone()).collect(), ..Sandbox::default() }.store(&mut pod);
+    Sandbox { gateway_names: gateways.iter().map(|(name, _)| name.clone()).collect(), ..Sandbox::default() }
+        .store(&mut pod);
     let block = networks::block_for(&cluster.store.view(), &pod, cluster.identity.member.block)
         .map_err(io::Error::other)?;
     let address = addresses.allocate(uid.as_str(), block).map_err(io::Error::other)?;

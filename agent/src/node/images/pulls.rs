@@ -114,7 +114,11 @@ impl Images {
         let first = puller(cluster, &pull_request.reference);
         // A registry on the loopback interface is this node's own.
         let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
-        let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
+        let is_local = host == "localhost"
+            || host
+                .trim_matches(['[', ']'])
+                .parse::<std::net::IpAddr>()
+                .is_ok_and(|address| address.is_loopback());
         if first != cluster.me() && !is_local && cluster.store.view().version() >= version::PULLS {
             let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
             match cluster.mesh.request_bulk(first, request).await {

@@ -101,7 +101,7 @@ impl Review {
     }
 
     /// Fails unless the document answers this review.
-    pub fn set_response(&mut self, mut review: Value) -> Result<(), String> {
+    pub fn set_response(&mut self, mut review: Value, may_patch: bool) -> Result<(), String> {
         let is_strict = self.body["apiVersion"] == "admission.k8s.io/v1";
         if !review["response"].is_object() {
             return Err("the AdmissionReview has no response".into());
@@ -115,10 +115,11 @@ impl Review {
         if is_strict && response["uid"] != self.request()["uid"] {
             return Err("response.uid is not that of the request".into());
         }
-        if is_strict
-            && response["patch"].as_str().is_some_and(|patch| !patch.is_empty())
-            && response["patchType"] != "JSONPatch"
-        {
+        let has_patch = is_strict && response["patch"].as_str().is_some_and(|patch| !patch.is_empty());
+        if has_patch && !may_patch {
+            return Err("a validating webhook must not return a patch: register it as a mutating one".into());
+        }
+        if has_patch && response["patchType"] != "JSONPatch" {
             return Err("a response with a patch must have patchType JSONPatch".into());
         }
         self.response = response;
@@ -168,8 +169,14 @@ impl Review {
             return Ok(None);
         }
         let mut object = self.request()["object"].clone();
-        patch::apply(self.kind, "", PatchFormat::Json, &operations, &mut object)
-            .map_err(|error| invalid(&error))?;
+        patch::apply(
+            self.kind,
+            self.request()["name"].as_str().unwrap_or(""),
+            PatchFormat::Json,
+            &operations,
+            &mut object,
+        )
+        .map_err(|error| invalid(&error))?;
         Ok((object != self.request()["object"]).then_some(Object(object)))
     }
 }

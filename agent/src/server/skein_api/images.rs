@@ -54,7 +54,9 @@ pub async fn answer(
     match (request.method().clone(), verb) {
         (Method::POST, []) => load(images, query.get("name").map(String::from), request).await,
         (Method::DELETE, []) => remove(&images.objects, name, query.is_true("force")).await,
-        (Method::GET, ["inspect"]) => inspect(images, name).await,
+        (Method::GET, ["inspect"]) => {
+            http::reply(200, &details(images, &newest(&images.objects).await?, name).await?)
+        }
         (Method::GET, ["mirrors"]) => mirrors(name),
         (Method::GET, ["save"]) => save(images, query.get("names").unwrap_or("")).await,
         (Method::POST, ["login"]) => login(&images.objects, passwords, name, request).await,
@@ -259,12 +261,11 @@ async fn tag(objects: &Objects, from: &str, name: &str) -> Reply {
 }
 
 /// The image's record, all its names, its manifest and its configuration.
-async fn inspect(images: &Images, name: &str) -> Reply {
-    let view = newest(&images.objects).await?;
-    let image = one(&view, name)?;
+pub(super) async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDetails, ApiError> {
+    let image = one(view, name)?;
     let digest = image.text("/spec/digest").to_string();
     let names: Vec<Value> =
-        images::meant(&view, &digest).map_err(image_error)?.into_iter().map(|i| i.0).collect();
+        images::meant(view, &digest).map_err(image_error)?.into_iter().map(|i| i.0).collect();
     let digest = images::parse_digest(&digest).map_err(image_error)?;
     let read = async |digest| images.documents(&image, [digest]).await.map_err(image_error);
     let [manifest] = read(digest).await?;
@@ -273,7 +274,7 @@ async fn inspect(images: &Images, name: &str) -> Reply {
     let [config] = read(parsed.config.digest).await?;
     let [manifest, config] =
         [manifest, config].map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap_or_default());
-    http::reply(200, &ImageDetails { image: image.0, names, manifest, config })
+    Ok(ImageDetails { image: image.0, names, manifest, config })
 }
 
 /// An archive of images, by comma-separated names or IDs.

@@ -25,7 +25,9 @@ fn git_parts(text: &str) -> Option<(String, &str, &str)> {
     let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| url.starts_with(prefix));
     let url = match () {
         () if starts(&["git://", "git@", "ssh://"]) => url.into(),
-        () if starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git") => url.into(),
+        () if starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git") => {
+            url.into()
+        }
         () if starts(&["github.com/"]) && !Path::new(text).exists() => format!("https://{url}"),
         () => return None,
     };
@@ -39,14 +41,21 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
         command.arg("-C").arg(into).args(arguments).env_remove("GIT_DIR").env_remove("GIT_WORK_TREE");
         match command.stdin(Stdio::null()).output() {
             Ok(output) if output.status.success() => Ok(()),
-            Ok(output) => Err(CommandError::Input(format!("git {}: {}", arguments[0], String::from_utf8_lossy(&output.stderr).trim()))),
-            Err(error) => Err(CommandError::Input(format!("a Git context needs the program git: install it ({error})"))),
+            Ok(output) => Err(CommandError::Input(format!(
+                "git {}: {}",
+                arguments[0],
+                String::from_utf8_lossy(&output.stderr).trim()
+            ))),
+            Err(error) => {
+                Err(CommandError::Input(format!("a Git context needs the program git: install it ({error})")))
+            }
         }
     };
     git(&["init", "-q"])?;
     git(&["remote", "add", "--", "origin", url])?;
     // Some servers cannot send a single commit.
-    git(&["fetch", "-q", "--depth=1", "--", "origin", reference]).or_else(|_| git(&["fetch", "-q", "--", "origin", reference]))?;
+    git(&["fetch", "-q", "--depth=1", "--", "origin", reference])
+        .or_else(|_| git(&["fetch", "-q", "--", "origin", reference]))?;
     git(&["checkout", "-q", "FETCH_HEAD"])?;
     git(&["submodule", "update", "-q", "--init", "--recursive"])
 }
@@ -56,13 +65,17 @@ impl Context {
     pub async fn of(text: &str, keeps_git: bool) -> Result<Context, CommandError> {
         let (git, is_url) = (git_parts(text), text.starts_with("http://") || text.starts_with("https://"));
         if git.is_none() && !is_url && text != "-" && !Path::new(text).is_file() {
-            let directory = Path::new(text).canonicalize().ok().filter(|path| path.is_dir()).ok_or_else(|| {
-                CommandError::Usage(format!("build context {text} is not a directory: specify one, as in 'skein build .'"))
-            })?;
+            let directory =
+                Path::new(text).canonicalize().ok().filter(|path| path.is_dir()).ok_or_else(|| {
+                    CommandError::Usage(format!(
+                        "build context {text} is not a directory: specify one, as in 'skein build .'"
+                    ))
+                })?;
             return Ok(Context { directory, dockerfile: None, temporary: None });
         }
         let temporary = tempfile::Builder::new().prefix("skein-context-").tempdir()?;
-        let (directory, path) = (temporary.path().canonicalize()?.join("files"), temporary.path().join("Dockerfile"));
+        let (directory, path) =
+            (temporary.path().canonicalize()?.join("files"), temporary.path().join("Dockerfile"));
         std::fs::create_dir(&directory)?;
         let mut context = Context { directory, dockerfile: None, temporary: Some(temporary) };
         if let Some((url, reference, inner)) = git {
@@ -74,7 +87,11 @@ impl Context {
             return Ok(context);
         }
         let failed = |error| CommandError::Input(format!("build context {text}: {error}"));
-        let mut file = if is_url || text == "-" { File::create_new(&path)? } else { File::open(text).map_err(failed)? };
+        let mut file = if is_url || text == "-" {
+            File::create_new(&path)?
+        } else {
+            File::open(text).map_err(failed)?
+        };
         if is_url {
             ::images::registry::download(text, &mut file).await.map_err(failed)?;
         } else if text == "-" {
@@ -88,7 +105,9 @@ impl Context {
             true => {}
             false if path.exists() => context.dockerfile = Some(path),
             false => {
-                let why = format!("build context {text} is not a directory or a tar archive: for a Dockerfile, use 'skein build -f {text} .'");
+                let why = format!(
+                    "build context {text} is not a directory or a tar archive: for a Dockerfile, use 'skein build -f {text} .'"
+                );
                 return Err(CommandError::Usage(why));
             }
         }
@@ -101,7 +120,8 @@ impl Context {
 
     /// A path in a fetched context. Its symbolic links must not lead to the user's files.
     pub fn inner(&self, path: &Path) -> Result<PathBuf, CommandError> {
-        let found = self.directory.join(path).canonicalize().ok().filter(|found| found.starts_with(&self.directory));
+        let found =
+            self.directory.join(path).canonicalize().ok().filter(|found| found.starts_with(&self.directory));
         found.ok_or_else(|| CommandError::NotFound(format!("{} is not in the build context", path.display())))
     }
 }
@@ -112,7 +132,10 @@ mod tests {
 
     #[test]
     fn a_git_url_has_a_reference_and_a_directory() {
-        assert_eq!(git_parts("https://a.test/b.git#v1:web"), Some(("https://a.test/b.git".into(), "v1", "web")));
+        assert_eq!(
+            git_parts("https://a.test/b.git#v1:web"),
+            Some(("https://a.test/b.git".into(), "v1", "web"))
+        );
         assert_eq!(git_parts("git@a.test:b#:web"), Some(("git@a.test:b".into(), "HEAD", "web")));
         assert!(["https://a.test/b.tar.gz", "b.git", "."].iter().all(|text| git_parts(text).is_none()));
     }

@@ -44,12 +44,16 @@ pub fn parse(text: &str) -> Result<Destination, String> {
         ("docker" | "oci", Some(path)) => Kind::Archive(path),
         ("oci", None) => Kind::Archive("-".into()),
         ("docker" | "image" | "registry", None) => Kind::Image,
-        _ => return Err("use type=local, tar, docker or oci with dest=PATH, or type=image or registry".into()),
+        _ => {
+            return Err("use type=local, tar, docker or oci with dest=PATH, or type=image or registry".into());
+        }
     };
     let (name, push) = (fields.remove("name").map(String::from), fields.remove("push") == Some("true"));
     match (fields.keys().next(), &kind) {
         (Some(key), _) => Err(format!("{key} is not supported: use type, dest, name or push")),
-        (_, Kind::Tar(path) | Kind::Archive(path)) if path == Path::new("-") && io::stdout().is_terminal() => {
+        (_, Kind::Tar(path) | Kind::Archive(path))
+            if path == Path::new("-") && io::stdout().is_terminal() =>
+        {
             Err("refusing to write an archive to a terminal: add dest=FILE, or use a pipe".into())
         }
         _ => Ok(Destination { kind, name, push: push || word == "registry" }),

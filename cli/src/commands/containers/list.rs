@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use api::Object;
+use api::containers::sandbox;
 use clap::Args;
+use container::inspect::{command, image_key};
+use container::labels::of as labels;
+use container::state::{age, state};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::filters::{Filters, has_label, is_named};
-use super::inspect::{command, image_key, image_of, labels};
+use super::inspect::image_of;
 use super::{SHORT, names, ports};
 use crate::client::Client;
-use crate::commands::run::is_lost;
+use crate::commands::run::select_node;
 use crate::commands::{CommandError, images, pods, resources};
 use crate::output;
 
@@ -32,9 +36,15 @@ pub struct Ps {
     /// Show only the most recently created container.
     #[arg(short, long)]
     latest: bool,
-    /// Filter by name=, id=, status=, exited=, ancestor=, label=, volume= or node= (repeatable).
+    /// Filter by name=, id=, status=, exited=, ancestor=, label=, volume=, network=, health= or node= (repeatable).
     #[arg(short, long)]
     filter: Vec<String>,
+    /// Show only the containers of this node; without a name, of the node that you are on.
+    #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "NODE")]
+    node: Option<String>,
+    /// Show the size of each container's own files.
+    #[arg(short, long, hide = true)]
+    size: bool,
     /// Output format: 'json' or a Go template, such as '{{.Names}}' or 'table {{.ID}}\t{{.Status}}'.
     #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
     format: Option<String>,
@@ -52,6 +62,17 @@ impl Ps {
         let list = client.get(&resources::kind("pods")?.path(namespace)).await?;
         let now = ::agent::clock::wall();
         let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
+        if let Some(node) = &self.node {
+            let node = if node.is_empty() { select_node(client, None).await? } else { Some(node.clone()) };
+            let node = node
+                .ok_or_else(|| CommandError::Usage("with a kubeconfig, --node needs a node's name".into()))?;
+            pods.retain(|pod| pod["spec"]["nodeName"] == node);
+        }
+        if self.size {
+            output::warn(
+                "--size is not supported and has no effect: 'skein diff NAME' lists a container's own files",
+            );
+        }
         pods.sort_by_key(|pod| {
             let revision =
                 pod["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse::<u64>().ok());
@@ -59,12 +80,12 @@ impl Ps {
         });
         let filters = Filters::parse(
             &self.filter,
-            &["name", "id", "status", "exited", "ancestor", "label", "volume", "node"],
+            &["name", "id", "status", "exited", "ancestor", "label", "volume", "network", "health", "node"],
         )?;
         let mut known = BTreeMap::new();
         for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {
             for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
-                if let Entry::Vacant(entry) = known.entry(key) {
+                if let Entry::Vacant(entry) = known.entry(key.to_string()) {
                     let image = image_of(client, entry.key()).await;
                     entry.insert(image);
                 }
@@ -109,25 +130,17 @@ fn matches(pod: &Value, row: &Value, field: &str, wanted: &str) -> bool {
         "volume" => text("Mounts")
             .split(',')
             .any(|name| name == wanted || names::of_object(wanted).as_deref() == Ok(name)),
+        "network" => {
+            text("Networks").split(',').any(|name| name == wanted || (name, wanted) == ("default", "bridge"))
+        }
+        "health" => {
+            match ["starting", "unhealthy", "healthy"].into_iter().find(|word| text("Status").contains(word))
+            {
+                Some(health) => health == wanted,
+                None => wanted == "none",
+            }
+        }
         _ => text("Node") == wanted,
-    }
-}
-
-/// The elapsed time, in Docker's format.
-fn age(time: Option<&str>, now: Timestamp) -> String {
-    let then = time.and_then(|time| time.parse::<Timestamp>().ok()).unwrap_or(now);
-    let seconds = now.as_second() - then.as_second();
-    match (seconds, (seconds + 1800) / 3600) {
-        (..1, _) => "Less than a second".into(),
-        (1, _) => "1 second".into(),
-        (2..60, _) => format!("{seconds} seconds"),
-        (60..120, _) => "About a minute".into(),
-        (120..3600, _) => format!("{} minutes", seconds / 60),
-        (_, 1) => "About an hour".into(),
-        (_, hours @ 2..48) => format!("{hours} hours"),
-        (_, hours @ 48..336) => format!("{} days", hours / 24),
-        (_, hours @ 336..1440) => format!("{} weeks", hours / 168),
-        (_, hours) => format!("{} months", hours / 720),
     }
 }
 
@@ -149,12 +162,14 @@ fn rows(
             one["persistentVolumeClaim"]["claimName"].as_str().or(one["hostPath"]["path"].as_str())
         })
         .collect();
+    let networks: Vec<String> =
+        sandbox::attached(&object).into_iter().map(|one| one.endpoint.network).collect();
     let row = |spec: &Value| {
         let name = spec["name"].as_str().unwrap_or("");
         let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
         let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
-        let (state, words) = state(pod, &status, now);
-        let image = known.get(&image_key(&object, spec)).unwrap_or(&Value::Null);
+        let (state, words) = state(&object, &status, now);
+        let image = known.get(image_key(&object, spec)).unwrap_or(&Value::Null);
         let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
         let command = if whole || command.chars().count() <= 20 {
             command
@@ -169,45 +184,13 @@ fn rows(
             "Image": images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
             "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
             "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": words,
-            "Ports": if state == "running" { ports::summary(spec, addresses).join(", ") } else { String::new() },
-            "Mounts": mounts.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
+            "Ports": if matches!(state, "running" | "paused") { ports::summary(spec, addresses).join(", ") } else { String::new() },
+            "Mounts": mounts.join(","), "Networks": networks.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
             "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::shown(pod).into() },
             "Namespace": text("/metadata/namespace"),
         })
     };
     specs.iter().map(row).collect()
-}
-
-/// Docker's name for a container's state, and its status text.
-pub fn state(pod: &Value, status: &Value, now: Timestamp) -> (&'static str, String) {
-    let since = |time: &Value| age(time.as_str(), now);
-    let state = &status["state"];
-    if let Some(code) = state["terminated"]["exitCode"].as_i64() {
-        return ("exited", format!("Exited ({code}) {} ago", since(&state["terminated"]["finishedAt"])));
-    }
-    if is_lost(pod) {
-        return ("unknown", "Unknown: its node is unreachable".into());
-    }
-    if state["running"].is_object() {
-        let health =
-            match (pod["spec"]["containers"][0]["readinessProbe"].is_object(), status["ready"] == true) {
-                (false, _) => "",
-                (true, true) => " (healthy)",
-                (true, false) => " (unhealthy)",
-            };
-        return ("running", format!("Up {}{health}", since(&state["running"]["startedAt"])));
-    }
-    let reason = state["waiting"]["reason"].as_str().unwrap_or("Created");
-    match status["lastState"]["terminated"]["exitCode"].as_i64() {
-        Some(code) => (
-            "restarting",
-            format!("Restarting ({code}) {} ago", since(&status["lastState"]["terminated"]["finishedAt"])),
-        ),
-        None if matches!(reason, "ContainerCreating" | "PodInitializing" | "Created") => {
-            ("created", "Created".into())
-        }
-        None => ("created", format!("Created: {reason}")),
-    }
 }
 
 #[cfg(test)]

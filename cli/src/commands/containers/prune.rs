@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::filters::{Filters, has_label};
 use super::{delete, labels};
 use crate::client::Client;
-use crate::commands::run::{Status, is_container, status_of};
+use crate::commands::run::{Status, status_of};
 use crate::commands::{CommandError, images, pods, resources, volume};
 use crate::output;
 
@@ -52,7 +52,7 @@ impl Prune {
         }
         let list = client.get(&resources::kind("pods")?.path(Some(&self.namespace))).await?;
         let is_over = |pod: &&Value| {
-            is_container(pod)
+            pods::is_container(pod)
                 && matches!(status_of(pod), Status::Ended(_) | Status::Created)
                 && filters.hold(|_, wanted| has_label(&labels(pod), wanted))
         };

@@ -137,7 +137,7 @@ fn row(
     };
     vec![
         id.chars().take(SHORT).collect(),
-        pod["metadata"]["name"].as_str().unwrap_or("").into(),
+        super::names::shown(pod).into(),
         format!("{share:.2}%"),
         format!("{} / {limit}", size(memory)),
         part,

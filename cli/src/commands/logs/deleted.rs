@@ -8,7 +8,6 @@ use api::skein_v1::{DeletedPod, DeletedPods};
 use super::{Logs, Source, print_lines};
 use crate::client::{Client, ClientError, escape};
 use crate::commands::CommandError;
-use crate::commands::containers::names;
 use crate::output;
 
 /// The length of an ID in listings, as in `skein ps`.
@@ -80,7 +79,7 @@ pub async fn with_hint(client: &Client, namespace: &str, word: &str, message: St
 /// The pods with this name, or else with this ID prefix.
 async fn find(client: &Client, namespace: &str, word: &str) -> Result<DeletedPods, ClientError> {
     let word = ["pod/", "pods/", "po/"].iter().find_map(|kind| word.strip_prefix(kind)).unwrap_or(word);
-    let Ok(name) = names::of_object(word) else { return Ok(DeletedPods::default()) };
+    let Ok(name) = api::containers::names::of_object(word) else { return Ok(DeletedPods::default()) };
     let named: DeletedPods = client.fetch(&path(namespace, Some(&name))).await?;
     let prefix = word.replace('-', "");
     if !named.pods.is_empty() || prefix.len() < 2 || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {

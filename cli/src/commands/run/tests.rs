@@ -1,6 +1,7 @@
-//! Tests of the pods that `skein run` builds from command lines.
+//! Tests of the pods that the command lines of `skein run` become.
 
-use api::containers;
+use api::{Object, containers};
+use container::{create, inspect};
 
 use super::*;
 
@@ -14,25 +15,113 @@ fn parsed(line: &str) -> Run {
     Arguments::parse_from(["run"].into_iter().chain(line.split_whitespace())).run
 }
 
-fn made(line: &str) -> Result<(Value, Vec<String>), String> {
-    let context = pod::Context {
-        name: "web",
-        node: Some("host1"),
+fn translated(line: &str) -> Result<create::Translation, String> {
+    let environment = request::Environment {
         variable: &|name| (name == "HOME").then(|| "/home/jane".into()),
-        lines: &|file| match file {
-            "vars" => Ok(["A=1", "# no", "", "B=2"].map(String::from).into()),
-            _ => Err(format!("{file}: not there")),
+        file: &|file| {
+            if file == "vars" { Ok("A=1\n# no\n\nB=2\n".into()) } else { Err(format!("{file}: not there")) }
         },
         directory: "/home",
-        is_missing: &|path| path == "/none",
     };
     let run = parsed(line);
-    let (mut pod, mut mounts) = (pod::pod(&run, &context)?, Mounts::of_flags(&run, &context)?);
-    if run.image() == "postgres" {
-        mounts.add_declared(&json!({"/": {}, "/data/": {}, "/lib/db": {}, "/lib/db/": {}, "run": {}}));
+    let image = match run.flags.image() {
+        "postgres" => json!({"Volumes": {"/": {}, "/data/": {}, "/lib/db": {}, "/lib/db/": {}, "run": {}}}),
+        _ => {
+            json!({"ExposedPorts": {"80/tcp": {}, "53/udp": {}}, "Healthcheck": {"Test": ["CMD", "true"], "Retries": 7}})
+        }
+    };
+    let other =
+        json!({"metadata": {"name": "db", "uid": "1-2"}, "spec": {"nodeName": "host1", "containers": [{}]}});
+    let context = create::Context {
+        name: "web",
+        node: Some("host1"),
+        image: &image,
+        reschedule: run.flags.reschedule,
+        container: &|word| {
+            if word == "db" { Ok(Object(other.clone())) } else { Err("no such container".into()) }
+        },
+        network: &|word| Ok(if word.is_empty() { "default" } else { word }.into()),
+        is_missing: &|path| path == "/none",
+        new_volume_name: &|| "generated".into(),
+    };
+    create::translate(request::of(&run.flags, run.detach, &environment)?, &context)
+}
+
+fn made(line: &str) -> Result<(Value, Vec<String>), String> {
+    translated(line).map(|new| (new.pod.0, new.volumes.into_iter().map(|volume| volume.name).collect()))
+}
+
+#[test]
+fn inspect_returns_what_the_flags_asked_for() {
+    for (flags, pointer, wanted) in [
+        ("--ulimit nofile=1:2", "/HostConfig/Ulimits", json!([{"Name": "nofile", "Soft": 1, "Hard": 2}])),
+        (
+            "--device /dev/a:/dev/b:r",
+            "/HostConfig/Devices/0",
+            json!({"PathOnHost": "/dev/a", "PathInContainer": "/dev/b", "CgroupPermissions": "r"}),
+        ),
+        ("--shm-size=1gb", "/HostConfig/ShmSize", json!(1 << 30)),
+        ("--sysctl net.a=1", "/HostConfig/Sysctls", json!({"net.a": "1"})),
+        ("--add-host h:host-gateway", "/HostConfig/ExtraHosts", json!(["h:host-gateway"])),
+        ("--network=container:db", "/HostConfig/NetworkMode", json!("container:12")),
+        ("--pid container:db", "/HostConfig/PidMode", json!("container:12")),
+        ("--net none", "/HostConfig/NetworkMode", json!("none")),
+        (
+            "--net a --ip 10.1.0.5 --net name=b,alias=c",
+            "/NetworkSettings/Networks/a/IPAMConfig/IPv4Address",
+            json!("10.1.0.5"),
+        ),
+        ("--net a --net name=b,alias=c", "/NetworkSettings/Networks/b/Aliases", json!(["c"])),
+        ("--network-alias c", "/NetworkSettings/Networks/default/Aliases", json!(["c"])),
+        ("--restart unless-stopped", "/HostConfig/RestartPolicy/Name", json!("unless-stopped")),
+        ("-m 1m --memory-swap -1", "/HostConfig/MemorySwap", json!(-1)),
+        ("--cpu-quota 50000", "/HostConfig/NanoCpus", json!(500_000_000)),
+        ("--pids-limit 0", "/HostConfig/PidsLimit", json!(-1)),
+        ("--health-interval 1m30s", "/Config/Healthcheck/Interval", json!(90_000_000_000_u64)),
+        ("--health-cmd ls", "/Config/Healthcheck/Retries", json!(7)),
+        ("--log-opt max-file=3", "/HostConfig/LogConfig/Config", json!({"max-file": "3"})),
+        ("--expose 90-91", "/Config/ExposedPorts", json!({"90/tcp": {}, "91/tcp": {}})),
+        ("--label-file vars -l A=3", "/Config/Labels", json!({"A": "3", "B": "2"})),
+    ] {
+        let new = translated(&format!("{flags} nginx")).unwrap_or_else(|why| panic!("{flags}: {why}"));
+        let context = inspect::Context {
+            image: &Value::Null,
+            volume: &|_| Value::Null,
+            network_id: &|_| String::new(),
+            now: jiff::Timestamp::UNIX_EPOCH,
+        };
+        assert_eq!(inspect::container(&new.pod, &context).pointer(pointer), Some(&wanted), "{flags}");
+        assert_eq!(new.warnings, [""; 0], "{flags}");
     }
-    let wanted = mounts.apply(&mut pod, || "generated".into())?;
-    Ok((pod.0, wanted.into_iter().map(|volume| volume.name).collect()))
+}
+
+#[test]
+fn no_unsupported_flag_is_dropped_silently() {
+    let command = <unsupported::Unsupported as Args>::augment_args(clap::Command::new("run"));
+    for arg in command.get_arguments() {
+        let flag = format!("--{}", arg.get_id());
+        let value = match flag.as_str() {
+            "--oom-kill-disable" => "",
+            "--cgroupns" => "host",
+            "--isolation" => "hyperv",
+            _ => "5",
+        };
+        let line = format!("{flag} {value} nginx");
+        let reported = translated(&line).map_or_else(|why| vec![why], |new| new.warnings);
+        let reported = [reported, parsed(&line).flags.unsupported.warnings].concat();
+        assert!(
+            matches!(&reported[..], [only] if only.starts_with(&format!("{flag} is not supported"))),
+            "{flag}: {reported:?}"
+        );
+    }
+    assert!(made("--gpus all nginx").unwrap_err().contains("--device"));
+}
+
+#[test]
+fn an_images_ports_are_added_to_the_explicit_ones() {
+    let mut new = translated("-P -p 8080:80 nginx").unwrap();
+    new.open_ports.allocate(&mut new.pod, Default::default(), 0).unwrap();
+    assert_eq!(container::ports::of_host(&new.pod).collect::<Vec<_>>(), [8080, 61_000]);
 }
 
 #[test]
@@ -73,7 +162,7 @@ fn options_without_a_pod_field_become_annotations() {
         made("--rm -it -u www --reschedule --label com.example/a=b --label team=x.y -e PRICE=$(5) busybox")
             .unwrap();
     let notes = &pod["metadata"]["annotations"];
-    for name in [containers::CONTAINER, containers::ATTACHED, containers::REMOVE, containers::RESCHEDULE] {
+    for name in [containers::CONTAINER, containers::REMOVE, containers::RESCHEDULE] {
         assert_eq!(notes[name], "true", "{name}");
     }
     assert_eq!(notes[containers::USER], "www");
@@ -87,14 +176,14 @@ fn options_without_a_pod_field_become_annotations() {
 fn an_entrypoint_discards_the_images_command() {
     let container = |line| made(line).unwrap().0["spec"]["containers"][0].clone();
     let own = container("--entrypoint /bin/ls nginx /etc");
-    assert_eq!((&own["command"], own.get("args")), (&json!(["/bin/ls", "/etc"]), None));
+    assert_eq!((&own["command"], &own["args"]), (&json!(["/bin/ls"]), &json!(["/etc"])));
     assert_eq!(container("nginx").get("command"), None);
 }
 
 #[test]
 fn arguments_after_the_image_are_passed_to_the_container() {
     for line in ["redis --name a -v --help", "redis -- --name a -v --help"] {
-        assert_eq!(parsed(line).command(), ["--name", "a", "-v", "--help"]);
+        assert_eq!(parsed(line).flags.command(), ["--name", "a", "-v", "--help"]);
     }
 }
 
@@ -104,9 +193,14 @@ fn an_invalid_flag_shows_the_valid_form() {
         ("-p 80:x nginx", "8080:80"),
         ("--restart sometimes nginx", "unless-stopped"),
         ("-m lots nginx", "512m"),
-        ("--cpus 0 nginx", "greater than 0"),
+        ("--cpus many nginx", "such as 1.5"),
+        ("--pid nonsense nginx", "container:NAME"),
+        ("--ulimit nofile nginx", "NAME=SOFT"),
+        ("--device /none nginx", "no such device"),
+        ("--health-interval 5 nginx", "30s"),
+        ("--net a --net a nginx", "twice"),
+        ("--rm --restart always nginx", "omit one"),
         ("--env-file none nginx", "not there"),
-        ("--pull often nginx", "always, missing or never"),
         ("-v my/data:/a nginx", "a path begins with"),
         ("--restart always:3 nginx", "on-failure:3"),
         ("--mount type=bind,src=/none,dst=/a nginx", "does not exist"),
@@ -133,7 +227,7 @@ fn generated_names_are_based_on_the_image() {
     for (image, begins) in
         [("ghcr.io/team/My_App:1", "my-app-"), ("nginx", "nginx-"), ("x/y@sha256:00", "y-")]
     {
-        let name = free_name(image);
-        assert!(name.starts_with(begins) && name.len() == begins.len() + SUFFIX, "{name}");
+        let name = create::generated_name(image, 1);
+        assert!(name.starts_with(begins) && name.len() == begins.len() + 5, "{name}");
     }
 }

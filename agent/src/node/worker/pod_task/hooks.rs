@@ -28,8 +28,7 @@ enum Hook {
 impl PodTask {
     /// The target of a probe, or of a hook's handler.
     pub(super) fn target(&self, pod: &Object, container: Container<'_>, probe: Value) -> probing::Target {
-        let address = self.host.addresses.get(pod.uid()).filter(|_| !Pod::of(pod).spec().host_network());
-        let address = address.map_or_else(|| self.cluster.host_ip(), |address| address.to_string());
+        let address = self.reachable_address(pod);
         probing::Target { uid: self.uid.clone(), probe, container: container.into(), address }
     }
 

@@ -2,9 +2,10 @@
 //!
 //! The mapping must not change: existing objects are looked up by it.
 
-use api::containers::NAME;
-use api::names::{NameForm, problem};
 use serde_json::Value;
+
+use super::NAME;
+use crate::names::{NameForm, problem};
 
 /// The name itself if it is a valid object name. Otherwise a normalized form plus a hash, so that `Web` and
 /// `web` stay distinct.
@@ -37,7 +38,7 @@ mod tests {
     #[test]
     fn distinct_names_map_to_distinct_objects() {
         assert_eq!(["a", "A"].map(|name| of_object(name).unwrap()), ["a", "a-c40bf6cc"]);
-        assert!(api::names::is_label(&of_object(&"My_db.".repeat(50)).unwrap()));
+        assert!(crate::names::is_label(&of_object(&"My_db.".repeat(50)).unwrap()));
         assert!(["", "_a", "a b", "a/b", "ä"].iter().all(|bad| of_object(bad).is_err()));
     }
 }

@@ -1,11 +1,14 @@
-//! Parses the values of `-v`, `--mount` and `--tmpfs`.
+//! Parses the values of `-v`, `--mount` and `--tmpfs`, and converts mounts to and from their form in a request.
 //!
 //! An unsupported option causes an error or a warning that names it.
 
 use std::path::{Component, Path, PathBuf};
 
-use super::values::bytes;
-use crate::commands::containers::names;
+use api::containers::names;
+use bollard_stubs::models;
+use serde_json::{Value, json};
+
+use crate::size::bytes;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
@@ -187,7 +190,17 @@ fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
             (key, _) => options.push((key.to_string(), value)),
         }
     }
-    let source = match (kind.as_str(), source.filter(|source| !source.is_empty())) {
+    of_parts(&kind, source, target, &options, directory)
+}
+
+fn of_parts(
+    kind: &str,
+    source: Option<&str>,
+    target: Option<&str>,
+    options: &[(String, Option<&str>)],
+    directory: &str,
+) -> Result<Mount, String> {
+    let source = match (kind, source.filter(|source| !source.is_empty())) {
         ("bind", Some(path)) => Source::Host { path: absolute(path, directory), must_exist: true },
         ("bind", None) => return Err("type=bind needs source=/PATH".into()),
         ("volume", Some(name)) => Source::Named(volume_name(name)?),
@@ -197,8 +210,91 @@ fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
         _ => return Err(format!("type={kind} is not supported: use bind, volume or tmpfs")),
     };
     let mut mount = Mount::new(source, target.ok_or("target=/PATH is missing")?)?;
-    options.iter().try_for_each(|(key, value)| mount.set(&kind, key, *value))?;
+    options.iter().try_for_each(|(key, value)| mount.set(kind, key, *value))?;
     Ok(mount)
+}
+
+/// An item of a request's `Mounts`. Its fields are checked as the options of `--mount` that they stand for.
+pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
+    let (fields, mut options) = (json!(mount), Vec::new());
+    for (pointer, key) in FIELDS {
+        let text = |value: &Value| value.as_str().map_or(value.to_string(), String::from);
+        let values = match fields.pointer(pointer) {
+            None => Vec::new(),
+            Some(Value::Object(pairs)) => {
+                pairs.iter().map(|(name, value)| format!("{name}={}", text(value))).collect()
+            }
+            Some(mode) if key == "tmpfs-mode" => vec![format!("{:o}", mode.as_i64().unwrap_or(0))],
+            Some(value) => vec![text(value)],
+        };
+        let values = values.into_iter().filter(|value| !matches!(value.as_str(), "" | "0" | "false" | "[]"));
+        options.extend(values.map(|value| (key, value)));
+    }
+    let options: Vec<_> =
+        options.iter().map(|(key, value)| (key.to_string(), Some(value.as_str()))).collect();
+    let (kind, source) = (fields["Type"].as_str().unwrap_or("volume"), mount.source.as_deref());
+    let parsed = match kind == "bind" && !source.unwrap_or("/").starts_with('/') {
+        true => Err("the source must be an absolute path".into()),
+        false => of_parts(kind, source, mount.target.as_deref(), &options, "/"),
+    };
+    parsed.map_err(|why| format!("mount at {:?}: {why}", mount.target.as_deref().unwrap_or("")))
+}
+
+/// The fields of a mount in a request, each with its option of `--mount`.
+const FIELDS: [(&str, &str); 15] = [
+    ("/ReadOnly", "readonly"),
+    ("/Consistency", "consistency"),
+    ("/BindOptions/Propagation", "bind-propagation"),
+    ("/BindOptions/NonRecursive", "bind-nonrecursive"),
+    ("/BindOptions/CreateMountpoint", "bind-create-src"),
+    ("/BindOptions/ReadOnlyNonRecursive", "bind-recursive"),
+    ("/BindOptions/ReadOnlyForceRecursive", "bind-recursive"),
+    ("/VolumeOptions/NoCopy", "volume-nocopy"),
+    ("/VolumeOptions/Labels", "volume-label"),
+    ("/VolumeOptions/Subpath", "volume-subpath"),
+    ("/VolumeOptions/DriverConfig/Name", "volume-driver"),
+    ("/VolumeOptions/DriverConfig/Options", "volume-opt"),
+    ("/TmpfsOptions/SizeBytes", "tmpfs-size"),
+    ("/TmpfsOptions/Mode", "tmpfs-mode"),
+    ("/TmpfsOptions/Options", "tmpfs-options"),
+];
+
+impl Mount {
+    /// The item of a request's `Mounts` for a value of `--mount`.
+    pub fn to_request(&self) -> Value {
+        let mut item = match &self.source {
+            Source::Host { path, must_exist } => {
+                let options = json!({"CreateMountpoint": !must_exist, "Propagation": self.propagation.map(propagation_name)});
+                json!({"Type": "bind", "Source": path, "BindOptions": options})
+            }
+            Source::Memory => {
+                let mode = self
+                    .tmpfs
+                    .iter()
+                    .rev()
+                    .find_map(|option| i64::from_str_radix(option.strip_prefix("mode=")?, 8).ok());
+                json!({"Type": "tmpfs", "TmpfsOptions": {"SizeBytes": self.size, "Mode": mode}})
+            }
+            Source::Named(_) | Source::Anonymous => {
+                let options = json!({"NoCopy": self.no_copy, "Labels": crate::labels::parse(&self.labels), "Subpath": self.sub_path});
+                json!({"Type": "volume", "VolumeOptions": options})
+            }
+        };
+        if let Source::Named(name) = &self.source {
+            item["Source"] = json!(name);
+        }
+        (item["Target"], item["ReadOnly"]) = (json!(self.target), json!(self.read_only));
+        item
+    }
+}
+
+/// Docker's name for a `mountPropagation`.
+pub(crate) fn propagation_name(mode: &str) -> &'static str {
+    match mode {
+        BIDIRECTIONAL => "rshared",
+        "None" => "rprivate",
+        _ => "rslave",
+    }
 }
 
 /// Splits at commas, except between double quotes.
@@ -253,7 +349,8 @@ fn volume_name(name: &str) -> Result<String, String> {
     names::of_object(name).map(|_| name.into()).map_err(|why| format!("{why}; a path begins with / or ./"))
 }
 
-fn absolute(path: &str, directory: &str) -> String {
+/// The path, resolved in `directory`, without `.` and `..`.
+pub fn absolute(path: &str, directory: &str) -> String {
     let mut found = PathBuf::from(directory);
     for part in Path::new(path).components() {
         match part {
@@ -296,7 +393,14 @@ mod tests {
 
     #[test]
     fn mount_options_are_honoured() {
-        let parsed = |text: &str| mount(&format!("dst=/b,{text}"), "/home").unwrap();
+        let parsed = |text: &str| {
+            let parsed = mount(&format!("dst=/b,{text}"), "/home").unwrap();
+            assert_eq!(
+                of_request(&serde_json::from_value(parsed.to_request()).unwrap()).as_ref(),
+                Ok(&parsed)
+            );
+            parsed
+        };
         for text in ["ro", "readonly", "ReadOnly=True", "ro=1", "readonly=t", "ro=0,readonly"] {
             assert!(parsed(text).read_only, "{text}");
         }

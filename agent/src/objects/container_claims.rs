@@ -1,0 +1,95 @@
+//! Gives a container's name, and the host ports that its request leaves open, to one container only.
+//!
+//! A write that takes a name or port rewrites the lock key that it hashes to, and fails if that key has changed since
+//! the view in which the name or port was free.
+
+use std::collections::BTreeSet;
+
+use api::Object;
+use api::containers::{self, CONTAINER, NAME, names};
+use api::errors::ApiError;
+use api::keys;
+use api::typed::Pod;
+use container::ports::{self, OpenPorts};
+use raft_store::{View, version};
+
+use super::guards::all;
+use crate::store::TransactionBuilder;
+
+const LOCKS: u16 = 64;
+
+/// The numbers of the lock keys that a write takes.
+#[derive(Debug, Default)]
+pub struct Locks(BTreeSet<u16>);
+
+impl Locks {
+    fn add_name(&mut self, pod: &Object, namespace: &str) {
+        let bytes = namespace.bytes().chain(names::shown(&pod.0).bytes());
+        self.0
+            .insert(bytes.fold(0, |hash: u16, byte| hash.wrapping_mul(31).wrapping_add(byte.into())) % LOCKS);
+    }
+
+    pub(super) fn take(self, view: &View, plan: TransactionBuilder) -> TransactionBuilder {
+        let numbers = self.0.into_iter().filter(|_| view.version() >= version::CONTAINERS);
+        numbers.fold(plan, |plan, number| {
+            let key = format!("a/containers/{number}");
+            // The store skips a write of the same value.
+            plan.expect_unchanged(&key, view.get(key.as_bytes())).put(&key, view.revision().0.to_string())
+        })
+    }
+}
+
+pub fn name_in_use(name: &str) -> ApiError {
+    let message = format!(
+        "the name {name:?} is in use: remove that container with 'skein rm -f {name}', or choose another name"
+    );
+    ApiError::FieldConflict { message, causes: Vec::new() }
+}
+
+/// Fails if another pod of the namespace has this container's name.
+pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, ApiError> {
+    let (name, mut locks) = (names::shown(&pod.0), Locks::default());
+    let is_rival = |other: &Object| names::shown(&other.0) == name && other.uid() != pod.uid();
+    if all(view, Pod::KIND, Some(namespace)).iter().any(|other| is_rival(other)) {
+        return Err(name_in_use(name));
+    }
+    locks.add_name(pod, namespace);
+    Ok(locks)
+}
+
+/// The rule for an update of a pod: a container's new name must be free.
+pub(super) fn check_rename(old: &Object, new: &Object, view: &View) -> Result<TransactionBuilder, ApiError> {
+    let plan = TransactionBuilder::new();
+    if !containers::is(new, CONTAINER) || names::shown(&old.0) == names::shown(&new.0) {
+        return Ok(plan);
+    }
+    Ok(claim_name(view, new.namespace(), new)?.take(view, plan))
+}
+
+/// Completes the pod of a new container.
+pub fn claim(
+    view: &View,
+    namespace: &str,
+    pod: &mut Object,
+    open: &OpenPorts,
+    random: u64,
+) -> Result<Locks, ApiError> {
+    let mut locks = claim_name(view, namespace, pod)?;
+    // A renamed container keeps the name of its pod.
+    if view.get(keys::object(Pod::KIND, namespace, pod.name()).as_bytes()).is_some() {
+        let (shown, prefix) = (names::shown(&pod.0).to_string(), format!("{}-", pod.name()));
+        pod.set_annotation(NAME, &shown);
+        if let Some(name) = pod.metadata_mut().get_mut("name") {
+            *name = format!("{prefix:.247}{}", api::names::suffix(random, 5)).into();
+        }
+    }
+    if !open.is_empty() {
+        let (node, pods) = (Pod::of(pod).spec().node_name(), all(view, Pod::KIND, None));
+        let may_meet = |other: &str| node.is_empty() || other.is_empty() || other == node;
+        let neighbours = pods.iter().filter(|other| may_meet(Pod::of(other).spec().node_name()));
+        let taken = neighbours.flat_map(|other| ports::of_host(other)).collect();
+        let chosen = open.allocate(pod, taken, random).map_err(ApiError::BadRequest)?;
+        locks.0.extend(chosen.into_iter().map(|port| port % LOCKS));
+    }
+    Ok(locks)
+}

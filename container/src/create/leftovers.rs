@@ -1,0 +1,136 @@
+//! Parses a create request, and refuses or warns about each field that is set and that the translation did not take.
+
+use bollard_stubs::models::ContainerCreateBody;
+use serde_json::{Value, json};
+
+use super::Draft;
+
+/// Fields without which the container would be less isolated, or would lack what it is run for; with their flag and
+/// the remedy.
+const REFUSED: [(&str, &str, &str); 9] = [
+    ("DeviceRequests", "--gpus", "pass the GPU's devices with --device, such as --device /dev/dri"),
+    ("DeviceCgroupRules", "--device-cgroup-rule", "name the devices with --device, or use --privileged"),
+    ("Runtime", "--runtime", "skein has one runtime; for a GPU, use --device"),
+    ("UsernsMode", "--userns", "containers share the node's users; run as another user with --user"),
+    ("Isolation", "--isolation", "it applies to Windows only"),
+    ("VolumeDriver", "--volume-driver", "mount the share on the node, and use -v DIRECTORY:PATH"),
+    ("MaskedPaths", "MaskedPaths", "cover the paths with --tmpfs"),
+    ("ReadonlyPaths", "ReadonlyPaths", "use --read-only, or a read-only mount"),
+    ("IPAMConfig.IPv6Address", "--ip6", "networks have IPv4 addresses only"),
+];
+
+/// The flags of the fields that have no effect.
+const FLAGS: [(&str, &str); 17] = [
+    ("Annotations", "--annotation"),
+    ("BlkioDeviceReadBps", "--device-read-bps"),
+    ("BlkioDeviceReadIOps", "--device-read-iops"),
+    ("BlkioDeviceWriteBps", "--device-write-bps"),
+    ("BlkioDeviceWriteIOps", "--device-write-iops"),
+    ("BlkioWeight", "--blkio-weight"),
+    ("BlkioWeightDevice", "--blkio-weight-device"),
+    ("CgroupParent", "--cgroup-parent"),
+    ("CgroupnsMode", "--cgroupns"),
+    ("CpuRealtimePeriod", "--cpu-rt-period"),
+    ("CpuRealtimeRuntime", "--cpu-rt-runtime"),
+    ("CpusetMems", "--cpuset-mems"),
+    ("Domainname", "--domainname"),
+    ("MemorySwappiness", "--memory-swappiness"),
+    ("OomKillDisable", "--oom-kill-disable"),
+    ("StorageOpt", "--storage-opt"),
+    ("UTSMode", "--uts"),
+];
+
+/// Fields that concern only the client, or only images.
+const IRRELEVANT: [&str; 8] = [
+    "AttachStdin",
+    "AttachStdout",
+    "AttachStderr",
+    "ConsoleSize",
+    "ContainerIDFile",
+    "ArgsEscaped",
+    "OnBuild",
+    "Shell",
+];
+
+/// Values that ask for what skein does anyway.
+const DEFAULTS: [(&str, &str); 6] = [
+    ("CgroupnsMode", "\"private\""),
+    ("Isolation", "\"default\""),
+    ("MemorySwappiness", "-1"),
+    ("Runtime", "\"runc\""),
+    ("UsernsMode", "\"host\""),
+    ("VolumeDriver", "\"local\""),
+];
+
+/// Returns the request, and warnings about the fields that Docker's API does not have.
+pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<String>), String> {
+    let fields = request.as_object_mut().ok_or("the request must be a JSON object")?;
+    for words in fields.iter_mut().filter(|(name, _)| matches!(name.as_str(), "Cmd" | "Entrypoint")) {
+        if words.1.is_string() {
+            *words.1 = json!([words.1]);
+        }
+    }
+    let mac = fields
+        .remove("MacAddress")
+        .and_then(|mac| mac.as_str().map(String::from))
+        .filter(|mac| !mac.is_empty());
+    let mut body: ContainerCreateBody = serde_json::from_value(request.clone())
+        .map_err(|error| format!("invalid create request: {error}"))?;
+    let known = json!(body);
+    let unknown = ["", "/HostConfig"].into_iter().flat_map(|place| {
+        let (fields, known) = (request.pointer(place).and_then(Value::as_object), known.pointer(place));
+        fields
+            .into_iter()
+            .flatten()
+            .filter(move |(name, value)| is_set(value) && known.is_none_or(|known| known.get(name).is_none()))
+    });
+    let warnings =
+        unknown.map(|(name, _)| format!("the field {name:?} is unknown and has no effect")).collect();
+    // Before API 1.44, the address of the first network was a field of the container.
+    if let Some(mac) = mac {
+        let mode = body.host_config.as_ref().and_then(|host| host.network_mode.clone()).unwrap_or_default();
+        let endpoints =
+            body.networking_config.get_or_insert_default().endpoints_config.get_or_insert_default();
+        endpoints.entry(mode).or_default().mac_address = Some(mac);
+    }
+    Ok((body, warnings))
+}
+
+pub(super) fn report(draft: &mut Draft<'_>) -> Result<(), String> {
+    for rest in [json!(draft.config), json!(draft.host)] {
+        draft.result.warnings.extend(judge(&rest)?);
+    }
+    Ok(())
+}
+
+/// The warnings about the remaining fields of a part of the request.
+pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
+    for (name, value) in rest.as_object().into_iter().flatten().filter(|(_, value)| is_set(value)) {
+        if IRRELEVANT.contains(&name.as_str()) || DEFAULTS.contains(&(name, &value.to_string())) {
+            continue;
+        }
+        let is_this = |path: &str| match path.split_once('.') {
+            Some((outer, inner)) => outer == name && is_set(&value[inner]),
+            None => path == name,
+        };
+        if let Some((_, flag, remedy)) = REFUSED.iter().find(|(path, ..)| is_this(path)) {
+            return Err(format!("{flag} is not supported: {remedy}"));
+        }
+        let flag = FLAGS.iter().find(|(field, _)| field == name).map_or(name.as_str(), |(_, flag)| flag);
+        warnings.push(format!("{flag} is not supported and has no effect"));
+    }
+    Ok(warnings)
+}
+
+/// Whether a value differs from what clients send for a field that the user did not set.
+pub(crate) fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(is) => *is,
+        Value::Number(number) => number.as_f64() != Some(0.0),
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => fields.values().any(is_set),
+    }
+}

@@ -1,0 +1,82 @@
+//! Translates how a container restarts, stops and is checked.
+
+use api::containers::lifecycle::{HealthCheck, RESTART};
+use api::containers::{REMOVE, RESCHEDULE, RETRIES};
+use bollard_stubs::models::{HealthConfig, RestartPolicyNameEnum as Policy};
+use serde_json::json;
+
+use super::{Draft, list, positive, set, switch};
+
+const DEFAULT_STOP_SECONDS: i64 = 10;
+/// Stands for Docker's timeout of -1, which waits indefinitely.
+const LONGEST_STOP_SECONDS: i64 = 365 * 24 * 3600;
+const SHORTEST_HEALTH_NANOS: u64 = 1_000_000;
+
+pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
+    let mut restart = draft.host.restart_policy.take().unwrap_or_default();
+    let retries = positive(&mut restart.maximum_retry_count, "the number of restarts")?;
+    let policy = match restart.name.unwrap_or(Policy::NO) {
+        Policy::ON_FAILURE => "OnFailure",
+        _ if retries.is_some() => {
+            return Err("only the restart policy on-failure takes a number of retries".into());
+        }
+        Policy::EMPTY | Policy::NO => "Never",
+        name @ (Policy::ALWAYS | Policy::UNLESS_STOPPED) => {
+            draft.annotate(RESTART, name);
+            "Always"
+        }
+    };
+    draft.spec()["restartPolicy"] = json!(policy);
+    retries.into_iter().for_each(|count| draft.annotate(RETRIES, count));
+    if switch(&mut draft.host.auto_remove) {
+        if policy != "Never" {
+            return Err("--rm and --restart cannot be used together: omit one".into());
+        }
+        draft.annotate(REMOVE, true);
+    }
+    if draft.context.reschedule {
+        draft.annotate(RESCHEDULE, true);
+    }
+    let seconds = draft.config.stop_timeout.take().unwrap_or(DEFAULT_STOP_SECONDS);
+    draft.spec()["terminationGracePeriodSeconds"] =
+        json!(if seconds < 0 { LONGEST_STOP_SECONDS } else { seconds });
+    health_check(draft)
+}
+
+/// The request's values override the image's one by one.
+fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
+    let own = set(&mut draft.config.healthcheck);
+    let is_requested = own.is_some();
+    let mut own = own.unwrap_or_default();
+    let mut image: HealthConfig =
+        serde_json::from_value(draft.context.image["Healthcheck"].clone()).unwrap_or_default();
+    let nanos = |own: &mut Option<i64>, image: Option<i64>, flag: &str| match positive(own, flag)? {
+        Some(..SHORTEST_HEALTH_NANOS) => Err(format!("{flag} must be at least 1ms")),
+        own => Ok(own.or(image.and_then(|value| value.try_into().ok())).unwrap_or(0)),
+    };
+    let retries = positive(&mut own.retries, "--health-retries")?.and_then(|count| count.try_into().ok());
+    let check = HealthCheck {
+        test: set(&mut own.test).unwrap_or_else(|| list(&mut image.test)),
+        interval: nanos(&mut own.interval, image.interval, "--health-interval")?,
+        timeout: nanos(&mut own.timeout, image.timeout, "--health-timeout")?,
+        start_period: nanos(&mut own.start_period, image.start_period, "--health-start-period")?,
+        start_interval: nanos(&mut own.start_interval, image.start_interval, "--health-start-interval")?,
+        retries: retries.or(image.retries.and_then(|count| count.try_into().ok())).unwrap_or(0),
+    };
+    match check.test.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
+        ["CMD" | "CMD-SHELL", _, ..] => {
+            draft.result.needs_new_nodes |= is_requested;
+            check.store(&mut draft.result.pod);
+        }
+        [] if is_requested => draft.warn(
+            "the health check options have no effect: the image has no HEALTHCHECK, so add --health-cmd",
+        ),
+        [] | ["NONE", ..] => {}
+        _ => {
+            return Err(
+                "invalid health check: its test must be NONE, or CMD or CMD-SHELL with a command".into()
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,180 @@
+//! Computes the volumes and claims of a container's pod from the request and the image.
+//!
+//! A requested mount takes precedence over one from `--volumes-from`, and both over a VOLUME at the same path.
+
+use std::path::Path;
+
+use api::Object;
+use api::containers::process::Process;
+use api::containers::{ANONYMOUS_PREFIX, FILLED, TMPFS, names};
+use serde_json::{Value, json};
+
+use super::{Draft, list};
+use crate::mounts::{self, Mount, Source};
+
+/// A volume that a new container mounts.
+#[derive(Debug)]
+pub struct VolumeRequest {
+    pub name: String,
+    pub is_anonymous: bool,
+    /// `KEY=VALUE`; an existing volume keeps its own.
+    pub labels: Vec<String>,
+}
+
+/// Validated mounts, each with a target of its own.
+#[derive(Debug, Default)]
+struct Mounts(Vec<Mount>);
+
+pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
+    let binds = list(&mut draft.host.binds).into_iter().map(|text| match text.starts_with(['.', '~']) {
+        true => Err(format!("invalid bind mount {text:?}: its source must be an absolute path")),
+        false => mounts::volume(&text, "/"),
+    });
+    let long = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
+    let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
+    tmpfs.sort();
+    let tmpfs = tmpfs.into_iter().map(|(path, options)| mounts::tmpfs(&format!("{path}:{options}")));
+    let mut all = Mounts::default();
+    for mount in binds.chain(long).chain(tmpfs) {
+        all.add(mount?, draft)?;
+    }
+    for text in list(&mut draft.host.volumes_from) {
+        let (word, mode) = text.split_once(':').unwrap_or((&text, "rw"));
+        if !matches!(mode, "ro" | "rw") {
+            return Err(format!("invalid --volumes-from {text:?}: use NAME, NAME:ro or NAME:rw"));
+        }
+        for mut mount in inherited(&draft.neighbour("--volumes-from", word)?) {
+            mount.read_only |= mode == "ro";
+            if !all.has(&mount.target) {
+                all.add(mount, draft)?;
+            }
+        }
+    }
+    let mut declared = list(&mut draft.config.volumes);
+    declared.sort();
+    declared.extend(
+        draft.context.image["Volumes"].as_object().into_iter().flat_map(|paths| paths.keys().cloned()),
+    );
+    all.add_declared(&declared);
+    draft.result.warnings.extend(all.0.iter().filter_map(|mount| mount.warning.clone()));
+    draft.result.volumes = all.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
+    Ok(())
+}
+
+/// The bind mounts and volumes of another container, without its devices.
+fn inherited(other: &Object) -> Vec<Mount> {
+    let devices = Process::of(other).unwrap_or_default().devices;
+    let mounts = other.list("/spec/containers/0/volumeMounts").iter().filter_map(|mounted| {
+        let volume = other.list("/spec/volumes").iter().find(|volume| volume["name"] == mounted["name"])?;
+        let source = match volume["hostPath"]["path"].as_str() {
+            _ if devices.iter().any(|device| mounted["name"] == device.volume) => return None,
+            Some(path) => Source::Host { path: path.into(), must_exist: false },
+            None => Source::Named(volume["persistentVolumeClaim"]["claimName"].as_str()?.into()),
+        };
+        let (read_only, sub_path) =
+            (mounted["readOnly"] == true, mounted["subPath"].as_str().map(String::from));
+        Some(Mount {
+            read_only,
+            sub_path,
+            no_copy: true,
+            ..Mount::new(source, mounted["mountPath"].as_str()?).ok()?
+        })
+    });
+    mounts.collect()
+}
+
+impl Mounts {
+    fn add(&mut self, mut mount: Mount, draft: &Draft<'_>) -> Result<(), String> {
+        if mount.propagation == Some(mounts::BIDIRECTIONAL) && draft.host.privileged != Some(true) {
+            mount.propagation = None;
+            mount.warning = Some(format!(
+                "{}: shared propagation needs --privileged, so rslave is used: the container's mounts do not reach the node",
+                mount.target
+            ));
+        }
+        match &mount.source {
+            _ if self.has(&mount.target) => {
+                Err(format!("duplicate mount point {}: remove one of the mounts", mount.target))
+            }
+            Source::Host { path, must_exist: true } if (draft.context.is_missing)(path) => Err(format!(
+                "--mount: {path} does not exist; create it, or use -v, which creates a missing directory"
+            )),
+            Source::Named(name) if draft.context.reschedule => Err(format!(
+                "volume {name} is local to one node, so its container cannot be rescheduled: omit --reschedule"
+            )),
+            _ => {
+                self.0.push(mount);
+                Ok(())
+            }
+        }
+    }
+
+    fn has(&self, target: &str) -> bool {
+        self.0.iter().any(|mount| mount.target == target)
+    }
+
+    /// Adds an anonymous volume for each of these paths that has no mount.
+    fn add_declared(&mut self, declared: &[String]) {
+        for path in declared {
+            let Ok(mut mount) = Mount::new(Source::Anonymous, &format!("/{path}")) else { continue };
+            if self.has(&mount.target) {
+                continue;
+            }
+            let persistent = |outer: &&Mount| matches!(outer.source, Source::Named(_) | Source::Host { .. });
+            let target = &mount.target;
+            let outer =
+                self.0.iter().filter(persistent).find(|outer| Path::new(target).starts_with(&outer.target));
+            mount.warning = outer.map(|outer| {
+                format!(
+                    "the image's VOLUME {target} gets an anonymous volume, which hides that part of the mount at {}: mount {target} itself to keep its data there",
+                    outer.target
+                )
+            });
+            self.0.push(mount);
+        }
+    }
+
+    /// Writes the mounts into the pod, and returns the volumes that it needs.
+    fn apply(self, pod: &mut Object, new_name: impl Fn() -> String) -> Result<Vec<VolumeRequest>, String> {
+        let (mut volumes, mut mounts, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut filled, mut tmpfs) = (Vec::new(), Vec::new());
+        for (number, mount) in self.0.into_iter().enumerate() {
+            let is_anonymous = mount.source == Source::Anonymous;
+            let id = format!("{}{number}", if is_anonymous { ANONYMOUS_PREFIX } else { "v" });
+            let mut claim = |name: String| -> Result<Value, String> {
+                let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
+                filled.extend((!mount.no_copy).then(|| id.clone()));
+                wanted.push(VolumeRequest { name, is_anonymous, labels: mount.labels.clone() });
+                Ok(volume)
+            };
+            let mut volume = match &mount.source {
+                Source::Host { path, .. } => json!({"hostPath": {"path": path}}),
+                Source::Named(name) => claim(name.clone())?,
+                Source::Anonymous => claim(new_name())?,
+                Source::Memory => json!({"emptyDir": {"medium": "Memory"}}),
+            };
+            volume["name"] = json!(id);
+            if let Some(size) = mount.size {
+                volume["emptyDir"]["sizeLimit"] = json!(size.to_string());
+            }
+            tmpfs.extend(mount.tmpfs.iter().map(|option| format!("{id}:{option}")));
+            let mut mounted = json!({"name": id, "mountPath": mount.target, "readOnly": mount.read_only});
+            if let Some(path) = mount.sub_path {
+                mounted["subPath"] = json!(path);
+            }
+            if let Some(mode) = mount.propagation {
+                mounted["mountPropagation"] = json!(mode);
+            }
+            volumes.push(volume);
+            mounts.push(mounted);
+        }
+        pod.0["spec"]["volumes"] = json!(volumes);
+        pod.0["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
+        for (name, items) in [(FILLED, filled), (TMPFS, tmpfs)] {
+            if !items.is_empty() {
+                pod.set_annotation(name, &items.join(","));
+            }
+        }
+        Ok(wanted)
+    }
+}

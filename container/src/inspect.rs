@@ -1,0 +1,186 @@
+//! Translates a pod into Docker's inspect response.
+
+mod host_config;
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::containers::lifecycle::{self, HealthCheck};
+use api::containers::process::Process;
+use api::containers::sandbox::{self, Attached};
+use api::containers::{self, names};
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use crate::mounts::propagation_name;
+use crate::{labels, state};
+
+/// Docker's timestamp for an event that has not occurred.
+const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// What the translation needs to know besides the pod.
+pub struct Context<'a> {
+    /// The `Config` of the image, or null if it is unknown.
+    pub image: &'a Value,
+    /// A claim in the form of [`volume`], or null.
+    pub volume: &'a dyn Fn(&str) -> Value,
+    /// The ID of a network.
+    pub network_id: &'a dyn Fn(&str) -> String,
+    pub now: Timestamp,
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or("")
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> + Clone {
+    list.as_array().into_iter().flatten()
+}
+
+/// The lookup key for a container's image: its pinned digest, or else its name.
+pub fn image_key<'a>(pod: &'a Object, spec: &'a Value) -> &'a str {
+    containers::image(pod).unwrap_or(text(&spec["image"]))
+}
+
+/// The effective entrypoint and its arguments.
+pub fn command(spec: &Value, image: &Value) -> [Vec<String>; 2] {
+    let own = |field: &str| items(&spec[field]).map(|word| text(word).replace("$$", "$")).collect::<Vec<_>>();
+    let usual = |field: &str| items(&image[field]).map(|word| text(word).to_string()).collect();
+    match (own("command"), own("args")) {
+        (entry, args) if !entry.is_empty() => [entry, args],
+        (_, args) if !args.is_empty() => [usual("Entrypoint"), args],
+        _ => [usual("Entrypoint"), usual("Cmd")],
+    }
+}
+
+/// A claim and its PersistentVolume, which may be null, as a Docker volume.
+pub fn volume(claim: &Value, bound: &Value) -> Value {
+    let spec = &bound["spec"];
+    let place = spec["local"]["path"].as_str().or(spec["hostPath"]["path"].as_str());
+    let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
+    let is_one =
+        rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
+    json!({
+        "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": place.unwrap_or(""),
+        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": null,
+        "Node": rule["values"][0].as_str().filter(|_| is_one).unwrap_or(""),
+    })
+}
+
+/// The pod's first container.
+pub fn container(pod: &Object, context: &Context<'_>) -> Value {
+    let (spec, status) = (&pod.0["spec"]["containers"][0], &pod.0["status"]["containerStatuses"][0]);
+    let (word, _) = state::state(pod, status, context.now);
+    let (running, is_up) = (&status["state"]["running"], matches!(word, "running" | "paused"));
+    let ended = &status[if word == "restarting" { "lastState" } else { "state" }]["terminated"];
+    let mut state = json!({
+        "Status": word, "Running": is_up, "Restarting": word == "restarting", "Paused": word == "paused", "Dead": false,
+        "Pid": if is_up { lifecycle::pid(pod) } else { 0 },
+        "ExitCode": ended["exitCode"].as_i64().unwrap_or(0), "Error": text(&ended["message"]),
+        "OOMKilled": ended["reason"] == "OOMKilled", "FinishedAt": ended["finishedAt"].as_str().unwrap_or(NEVER),
+        "StartedAt": running["startedAt"].as_str().or(ended["startedAt"].as_str()).unwrap_or(NEVER),
+    });
+    if let Some(health) = lifecycle::health(pod) {
+        state["Health"] = json!(health);
+    }
+    let (command, process) = (command(spec, context.image).concat(), Process::of(pod).unwrap_or_default());
+    let is_device = |mount: &Value| process.devices.iter().any(|device| mount["name"] == device.volume);
+    let mounts = items(&spec["volumeMounts"]).filter(|mount| !is_device(mount));
+    let mounts: Vec<Value> = mounts.map(|mount| mounted(pod, mount, context)).collect();
+    let image = status["imageID"].as_str().filter(|id| !id.is_empty()).or(containers::image(pod));
+    json!({
+        "Id": containers::id(&pod.0), "Name": format!("/{}", names::shown(&pod.0)), "Created": pod.text("/metadata/creationTimestamp"),
+        "Path": command.first(), "Args": command.get(1..), "Platform": "linux", "Image": image.unwrap_or(""), "State": state,
+        "RestartCount": status["restartCount"].as_u64().unwrap_or(0).saturating_sub(containers::run(pod).into()),
+        "Config": config(pod, spec, &process, context.image), "HostConfig": host_config::of(pod, spec, &process, &mounts),
+        "Mounts": mounts, "NetworkSettings": network_settings(pod, spec, is_up, context),
+        "Node": pod.text("/spec/nodeName"), "Namespace": pod.namespace(),
+    })
+}
+
+fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value {
+    let own = items(&spec["env"])
+        .map(|one| format!("{}={}", text(&one["name"]), text(&one["value"]).replace("$$", "$")));
+    let stays = |line: &&str| items(&spec["env"]).all(|own| own["name"].as_str() != line.split('=').next());
+    let variables: Vec<String> =
+        own.chain(items(&image["Env"]).map(text).filter(stays).map(String::from)).collect();
+    let [entry, arguments] = command(spec, image).map(|words| Some(words).filter(|words| !words.is_empty()));
+    let user = match ["runAsUser", "runAsGroup"].map(|field| spec["securityContext"][field].as_i64()) {
+        [Some(user), Some(group)] => format!("{user}:{group}"),
+        [Some(user), None] => user.to_string(),
+        _ => containers::user(pod).unwrap_or(text(&image["User"])).into(),
+    };
+    let mut all = image["Labels"].as_object().cloned().unwrap_or_default();
+    all.extend(labels::of(&pod.0));
+    let mut exposed = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
+    exposed.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
+    let hostname = containers::said(pod, containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
+    let mut config = json!({
+        "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all,
+        "WorkingDir": spec["workingDir"].as_str().unwrap_or(text(&image["WorkingDir"])),
+        "Tty": spec["tty"] == true, "OpenStdin": spec["stdin"] == true, "StdinOnce": spec["stdinOnce"] == true,
+        "Hostname": hostname.unwrap_or(pod.name()), "Domainname": "", "Volumes": image["Volumes"],
+        "ExposedPorts": Some(exposed).filter(|ports| !ports.is_empty()),
+        "StopTimeout": pod.int("/spec/terminationGracePeriodSeconds"),
+    });
+    if let Some(signal) = process.stop_signal.as_deref().or(image["StopSignal"].as_str()) {
+        config["StopSignal"] = json!(signal);
+    }
+    if let Some(check) = HealthCheck::of(pod).ok().filter(|check| !check.test.is_empty()) {
+        config["Healthcheck"] = json!(check);
+    }
+    config
+}
+
+/// `80/tcp`
+fn port_key(port: &Value) -> String {
+    format!("{}/{}", port["containerPort"], port["protocol"].as_str().unwrap_or("TCP").to_lowercase())
+}
+
+/// The host ports for each container port.
+fn bindings(spec: &Value) -> BTreeMap<String, Vec<Value>> {
+    let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    for port in items(&spec["ports"]).filter(|port| port["hostPort"].is_number()) {
+        let outer = json!({"HostIp": port["hostIP"].as_str().unwrap_or("0.0.0.0"), "HostPort": port["hostPort"].to_string()});
+        all.entry(port_key(port)).or_default().push(outer);
+    }
+    all
+}
+
+fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'_>) -> Value {
+    let current =
+        |one: Attached| if is_up { one } else { Attached { endpoint: one.endpoint, ..Attached::default() } };
+    let all: Vec<Attached> = sandbox::attached(pod).into_iter().map(current).collect();
+    let networks = all.iter().map(|Attached { endpoint, address, prefix_length, gateway, mac }| {
+        let settings = json!({
+            "NetworkID": (context.network_id)(&endpoint.network), "IPAddress": address, "IPPrefixLen": prefix_length,
+            "Gateway": gateway, "MacAddress": mac, "Aliases": Some(&endpoint.aliases).filter(|all| !all.is_empty()),
+            "IPAMConfig": endpoint.address.map(|address| json!({"IPv4Address": address})),
+        });
+        (endpoint.network.clone(), settings)
+    });
+    let first = all.first().cloned().unwrap_or_default();
+    json!({
+        "IPAddress": first.address, "IPPrefixLen": first.prefix_length, "Gateway": first.gateway, "MacAddress": first.mac,
+        "Ports": if is_up { bindings(spec) } else { BTreeMap::new() }, "Networks": networks.collect::<Map<_, _>>(),
+    })
+}
+
+fn volume_of<'a>(pod: &'a Object, name: &Value) -> &'a Value {
+    pod.list("/spec/volumes").iter().find(|volume| volume["name"] == *name).unwrap_or(&Value::Null)
+}
+
+fn mounted(pod: &Object, mount: &Value, context: &Context<'_>) -> Value {
+    let found = volume_of(pod, &mount["name"]);
+    let named = found["persistentVolumeClaim"]["claimName"].as_str().map(context.volume).unwrap_or_default();
+    let (kind, source, propagation) = match found["hostPath"]["path"].as_str() {
+        Some(path) => ("bind", path, propagation_name(text(&mount["mountPropagation"]))),
+        None if found["emptyDir"]["medium"] == "Memory" => ("tmpfs", "", ""),
+        None => ("volume", text(&named["Mountpoint"]), ""),
+    };
+    let is_writable = mount["readOnly"] != true;
+    json!({
+        "Type": kind, "Name": text(&named["Name"]), "Source": source, "Destination": mount["mountPath"],
+        "Driver": text(&named["Driver"]), "Mode": if is_writable { "" } else { "ro" }, "RW": is_writable, "Propagation": propagation,
+    })
+}

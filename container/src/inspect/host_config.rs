@@ -1,0 +1,97 @@
+//! The `HostConfig` of an inspect response.
+
+use api::containers::lifecycle::RESTART;
+use api::containers::process::Process;
+use api::containers::sandbox::{self, Sandbox};
+use api::quantity::Quantity;
+use api::{Object, containers};
+use serde_json::{Map, Value, json};
+
+use super::{bindings, items, text, volume_of};
+
+/// `mounts` are the response's `Mounts`.
+pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Value {
+    let policy = match pod.text("/spec/restartPolicy") {
+        "Never" => "no",
+        "OnFailure" => "on-failure",
+        _ => containers::said(pod, RESTART).unwrap_or("always"),
+    };
+    let number = |name| containers::said(pod, name).and_then(|text| text.parse::<i64>().ok());
+    let limit = |name: &str| Quantity::parse(text(&spec["resources"]["limits"][name])).ok();
+    let ulimits =
+        process.ulimits.iter().map(|one| json!({"Name": one.name, "Soft": one.soft, "Hard": one.hard}));
+    let logs = [("max-size", process.log_size), ("max-file", process.log_files.map(u64::from))];
+    let logs: Map<_, _> =
+        logs.into_iter().filter_map(|(name, value)| Some((name.into(), json!(value?.to_string())))).collect();
+    let mut config = json!({
+        "RestartPolicy": {"Name": policy, "MaximumRetryCount": number(containers::RETRIES).unwrap_or(0)},
+        "AutoRemove": containers::is(pod, containers::REMOVE), "PortBindings": bindings(spec),
+        "NanoCpus": limit("cpu").map_or(0, |cpu| cpu.millis().saturating_mul(1_000_000)),
+        "Memory": limit("memory").map_or(0, |memory| memory.units()), "MemorySwap": process.memory_swap.unwrap_or(0),
+        "MemoryReservation": process.memory_reservation.unwrap_or(0), "CpuShares": process.cpu_shares.unwrap_or(0),
+        "CpusetCpus": process.cpuset_cpus.as_deref().unwrap_or(""), "OomScoreAdj": process.oom_score_adj.unwrap_or(0),
+        "PidsLimit": number(containers::PIDS_LIMIT), "Ulimits": listed(ulimits),
+        "LogConfig": {"Type": "json-file", "Config": logs},
+    });
+    for part in [access(pod, spec, process, mounts), namespaces(pod)] {
+        part.as_object().into_iter().flatten().for_each(|(name, value)| config[name] = value.clone());
+    }
+    config
+}
+
+/// As in Docker, an empty list is null.
+fn listed<T: Into<Value>>(items: impl Iterator<Item = T>) -> Value {
+    Some(items.collect::<Value>()).filter(|all| *all != json!([])).unwrap_or_default()
+}
+
+/// What the container may reach of its node.
+fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Value {
+    let security = &spec["securityContext"];
+    let options = [
+        ("no-new-privileges", security["allowPrivilegeEscalation"] == false),
+        ("seccomp=unconfined", security["seccompProfile"]["type"] == "Unconfined"),
+    ];
+    let binds = mounts.iter().filter(|mount| mount["Type"] != "tmpfs").map(|mount| {
+        let source = text(&mount[if mount["Type"] == "bind" { "Source" } else { "Name" }]);
+        format!("{source}:{}{}", text(&mount["Destination"]), if mount["RW"] == true { "" } else { ":ro" })
+    });
+    let devices = process.devices.iter().map(|device| {
+        let mount = items(&spec["volumeMounts"]).find(|mount| mount["name"] == device.volume).unwrap_or(&Value::Null);
+        let path = &volume_of(pod, &mount["name"])["hostPath"]["path"];
+        json!({"PathOnHost": path, "PathInContainer": mount["mountPath"], "CgroupPermissions": device.permissions})
+    });
+    json!({
+        "Privileged": security["privileged"] == true, "ReadonlyRootfs": security["readOnlyRootFilesystem"] == true,
+        "CapAdd": security["capabilities"]["add"], "CapDrop": security["capabilities"]["drop"],
+        "SecurityOpt": listed(options.into_iter().filter(|(_, is)| *is).map(|(name, _)| name)),
+        "GroupAdd": listed(process.groups.iter().cloned()), "Binds": listed(binds), "Devices": devices.collect::<Value>(),
+    })
+}
+
+fn namespaces(pod: &Object) -> Value {
+    let (spec, sandbox) = (&pod.0["spec"], Sandbox::of(pod).unwrap_or_default());
+    let mode = |field: &str, other: &Option<String>, own: &str| match other {
+        Some(uid) => format!("container:{}", uid.replace('-', "")),
+        None => if spec[field] == true { "host" } else { own }.into(),
+    };
+    let network =
+        sandbox::attached(pod).into_iter().next().map_or("none".into(), |first| first.endpoint.network);
+    let aliases = items(&spec["hostAliases"]);
+    let hosts = aliases
+        .flat_map(|one| items(&one["hostnames"]).map(|name| format!("{}:{}", text(name), text(&one["ip"]))));
+    let gateways = sandbox.gateway_names.iter().map(|name| format!("{name}:host-gateway"));
+    let options = items(&spec["dnsConfig"]["options"]).map(|one| match one["value"].as_str() {
+        Some(value) => format!("{}:{value}", text(&one["name"])),
+        None => text(&one["name"]).into(),
+    });
+    let sysctls = items(&spec["securityContext"]["sysctls"])
+        .map(|one| (text(&one["name"]).into(), one["value"].clone()));
+    json!({
+        "NetworkMode": mode("hostNetwork", &sandbox.network_of, &network), "PidMode": mode("hostPID", &sandbox.pid_of, ""),
+        "IpcMode": mode("hostIPC", &sandbox.ipc_of, "private"), "Init": spec["shareProcessNamespace"] == true,
+        "ShmSize": sandbox.shm_size.unwrap_or(64 << 20), "Sysctls": sysctls.collect::<Map<_, _>>(),
+        "Dns": spec["dnsConfig"]["nameservers"], "DnsSearch": spec["dnsConfig"]["searches"], "DnsOptions": listed(options),
+        "ExtraHosts": listed(hosts.chain(gateways)),
+        "Links": listed(sandbox.links.iter().map(|link| format!("{}:{}", link.container, link.alias))),
+    })
+}

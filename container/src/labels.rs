@@ -1,0 +1,63 @@
+//! Stores Docker's labels, which may be any text, in an object's metadata.
+//!
+//! A label that is valid in Kubernetes becomes one, so that Services can select it. The others become annotations.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::names::{is_label_key, is_label_value};
+use serde_json::{Map, Value, json};
+
+/// A JSON object of the labels whose key is not even valid for an annotation.
+const OTHERS: &str = "skein.dev/labels";
+
+/// Parses `KEY=VALUE` or `KEY`.
+pub fn parse(texts: &[String]) -> BTreeMap<String, String> {
+    let pairs = texts.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
+    pairs.map(|(key, value)| (key.into(), value.into())).collect()
+}
+
+pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, String)>) {
+    let mut others = BTreeMap::new();
+    for (key, value) in labels {
+        match (is_label_key(&key), is_label_value(&value)) {
+            (true, true) => object.set_label(&key, &value),
+            (true, false) => object.set_annotation(&key, &value),
+            (false, _) => drop(others.insert(key, value)),
+        }
+    }
+    if !others.is_empty() {
+        object.set_annotation(OTHERS, &json!(others).to_string());
+    }
+}
+
+/// The Docker labels of a pod or claim.
+pub fn of(object: &Value) -> Map<String, Value> {
+    let of = |field: &str| object["metadata"][field].as_object().cloned().unwrap_or_default();
+    let mut all = of("annotations");
+    let others = all.get(OTHERS).and_then(Value::as_str).and_then(|text| serde_json::from_str(text).ok());
+    all.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
+    all.extend::<Map<String, Value>>(others.unwrap_or_default());
+    all.extend(of("labels"));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_label_is_returned_unchanged() {
+        let texts = [
+            "app=shop",
+            "empty",
+            "rule=Host(`a`)",
+            "tls.domains[0].main=a",
+            &format!("{}=b", "k".repeat(80)),
+        ];
+        let (labels, mut object) = (parse(&texts.map(String::from)), Object(json!({})));
+        store(&mut object, labels.clone());
+        assert_eq!(json!(of(&object.0)), json!(labels));
+        assert_eq!(json!(object.labels()), json!({"app": "shop", "empty": ""}));
+    }
+}

@@ -1,0 +1,14 @@
+//! Docker's view of a container: its create request becomes a pod, and the pod becomes its inspect response.
+//!
+//! The crate does no I/O. The agent supplies what it knows of the cluster, and stores the result.
+
+pub mod create;
+pub mod events;
+pub mod inspect;
+pub mod labels;
+pub mod lookup;
+pub mod mounts;
+pub mod network;
+pub mod ports;
+pub mod size;
+pub mod state;

@@ -89,6 +89,15 @@ impl Links {
             if let Some(old) = table.used.insert(pair, new) {
                 old.surplus.send_replace(true);
             }
+            // The peer may have restarted. The rarely used bulk connection would find out only by failing a request.
+            let bulk = (pair.0, Class::Bulk);
+            let is_old = |used: &Active| {
+                now.saturating_sub(used.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
+            };
+            if pair.1 == Class::Control && table.used.get(&bulk).is_some_and(is_old) {
+                // It is still read, in case the peer goes on using it.
+                table.used.remove(&bulk);
+            }
         }
         Link { connection, surplus }
     }

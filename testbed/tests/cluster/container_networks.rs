@@ -105,6 +105,8 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
     world.host(1).start_agent().unwrap();
     world.until("the kernels match", || world.host(0).run(["skein", "net", "check"]).unwrap().success());
     assert_eq!(links(), before);
+    // The first stream to the restarted agent must not use the previous agent's connection.
+    sh(world, 0, "skein exec app true");
     reaches(world, "app", "store", "db");
     sh(world, 0, "skein network disconnect back app && skein exec app touch /tmp/go");
     misses(world, "app", &format!("{FIXED}:8080"));

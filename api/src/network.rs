@@ -29,6 +29,8 @@ pub const DEFAULT_VNI: u32 = 4200;
 pub const PUBLISHED_ON: &str = "skein.dev/published-on";
 /// Ports that NodePort services may have (Kubernetes' default range).
 pub const NODE_PORTS: std::ops::RangeInclusive<i64> = 30_000..=32_767;
+/// `true` lets a Service request node ports outside [`NODE_PORTS`], which only an administrator may add.
+pub const ANY_NODE_PORT: &str = "skein.dev/any-node-port";
 /// Prefix length of the smallest block: five pods.
 pub const SMALLEST_BLOCK: u8 = 29;
 /// "This network", loopback, link-local, multicast and above (RFC 6890).

@@ -161,10 +161,11 @@ impl Names {
         let mut all = self.networks.all().map(|network| {
             let own = services.iter().filter(|(_, home)| home.is_none_or(|home| home == network));
             // Pods on the host's network belong to the default network.
-            let pods = self.pods.all().flat_map(|pod| &pod.named).filter(|pod| match network.name.as_str() {
-                network::DEFAULT => !self.networks.is_apart(pod.address, network),
-                _ => network.cidr.contains(pod.address),
+            let pods = pods::named(self.pods.all(), |address| match network.name.as_str() {
+                network::DEFAULT => !self.networks.is_apart(address, network),
+                _ => network.cidr.contains(address),
             });
+            let pods = pods.iter().map(AsRef::as_ref);
             let records = Records::build(&network.name, own.map(|(service, _)| service), pods)
                 .with_internal(network.is_internal);
             (

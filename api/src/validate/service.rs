@@ -1,5 +1,7 @@
 //! Validates Services. The API server allocates their addresses and ports.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Value, json};
 
 use super::pod::one_of;
@@ -8,6 +10,7 @@ use crate::names;
 use crate::object::Object;
 use crate::prefix::Ipv4Net;
 
+use crate::network::ANY_NODE_PORT;
 pub use crate::network::NODE_PORTS;
 
 pub fn check(object: &Object) -> Vec<Cause> {
@@ -27,8 +30,10 @@ pub fn check(object: &Object) -> Vec<Cause> {
     }
     families(spec, &mut causes);
     traffic(object, &mut causes);
+    let is_any_allowed = object.annotation(ANY_NODE_PORT) == Some("true");
+    let node_ports = if is_any_allowed { 1..=65_535 } else { NODE_PORTS };
     for (index, port) in ports.iter().enumerate() {
-        check_port(index, port, ports, &mut causes);
+        check_port(index, port, ports, &node_ports, &mut causes);
     }
     causes.extend(super::labels("spec.selector", spec.get("selector")));
     causes
@@ -95,7 +100,13 @@ fn families(spec: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn check_port(index: usize, port: &Value, all: &[Value], causes: &mut Vec<Cause>) {
+fn check_port(
+    index: usize,
+    port: &Value,
+    all: &[Value],
+    node_ports: &RangeInclusive<i64>,
+    causes: &mut Vec<Cause>,
+) {
     let at = format!("spec.ports[{index}]");
     if !(1..=65_535).contains(&port["port"].as_i64().unwrap_or(0)) {
         causes.push(Cause::invalid(
@@ -130,12 +141,12 @@ fn check_port(index: usize, port: &Value, all: &[Value], causes: &mut Vec<Cause>
         ));
     }
     if let Some(node_port) = port["nodePort"].as_i64().filter(|number| *number != 0)
-        && !NODE_PORTS.contains(&node_port)
+        && !node_ports.contains(&node_port)
     {
         let why = format!(
             "provided port is not in the valid range. The range of valid ports is {}-{}",
-            NODE_PORTS.start(),
-            NODE_PORTS.end()
+            node_ports.start(),
+            node_ports.end()
         );
         causes.push(Cause::invalid(&format!("{at}.nodePort"), &json!(node_port), &why));
     }

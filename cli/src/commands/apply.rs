@@ -207,7 +207,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    fn word(&self) -> &'static str {
+    pub fn word(&self) -> &'static str {
         // Controllers may update the status in between, and a dry run creates no new resource version.
         let wanted = |object: &Value| {
             let mut object = object.clone();

@@ -2,7 +2,7 @@
 //!
 //! This module makes the requests; the submodules compute rollout progress and revision history.
 
-mod progress;
+pub(super) mod progress;
 mod versions;
 
 use std::collections::BTreeSet;

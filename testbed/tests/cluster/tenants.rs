@@ -190,6 +190,9 @@ fn other_networks_need_a_grant(ann: Ann<'_>) {
     let cron = json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": job}});
     ann.may_not("POST", "/apis/batch/v1/namespaces/ann/cronjobs", &cron, why);
     ann.may("POST", SERVICES, &json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}));
+    let ports = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 2222}]}});
+    let anywhere = annotated(ports, "any-node-port", "true");
+    ann.may_not("PATCH", &format!("{SERVICES}/web"), &anywhere, "only an administrator");
     for key in ["network", "network-of-pods"] {
         ann.may_not("PATCH", &format!("{SERVICES}/web"), &annotated(json!({}), key, "other"), why);
     }

@@ -1,5 +1,7 @@
 //! A pod's names in each of its networks, and how its own queries are answered.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
@@ -17,6 +19,51 @@ pub struct Pod {
     pub named: Vec<NamedPod>,
     /// `None` if its address says everything about its queries.
     pub resolver: Option<Box<Resolver>>,
+    fitness: Fitness,
+}
+
+/// Of the pods that share an alias, only the fittest have it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    Terminating,
+    Unready,
+    Ready,
+}
+
+/// As in Docker, the health of a container does not affect its names.
+fn fitness(pod: &Object) -> Fitness {
+    let has_aliases = [network::ALIASES, sandbox::SANDBOX].iter().any(|name| pod.annotation(name).is_some());
+    let is_ready =
+        |one: typed::PodCondition<'_>| one.type_() == "Ready" && one.status() == typed::ConditionStatus::True;
+    match () {
+        () if !has_aliases || containers::is(pod, containers::CONTAINER) => Fitness::Ready,
+        () if pod.is_deleting() => Fitness::Terminating,
+        () if typed::Pod::of(pod).status().conditions().any(is_ready) => Fitness::Ready,
+        () => Fitness::Unready,
+    }
+}
+
+/// The names of the pods at the addresses that are `inside` a network.
+pub fn named<'a>(
+    all: impl Iterator<Item = &'a Pod>,
+    inside: impl Fn(Ipv4Addr) -> bool,
+) -> Vec<Cow<'a, NamedPod>> {
+    let all = all.flat_map(|pod| pod.named.iter().map(|named| (named, pod.fitness)));
+    let all: Vec<_> = all.filter(|(named, _)| inside(named.address)).collect();
+    let mut best: BTreeMap<&str, Fitness> = BTreeMap::new();
+    for (named, fitness) in &all {
+        for name in &named.names {
+            best.entry(name).and_modify(|best| *best = (*best).max(*fitness)).or_insert(*fitness);
+        }
+    }
+    let all = all.iter().map(|(named, fitness)| {
+        let mut named = Cow::Borrowed(*named);
+        if *fitness != Fitness::Ready {
+            named.to_mut().names.retain(|name| best.get(name.as_str()) == Some(fitness));
+        }
+        named
+    });
+    all.collect()
 }
 
 #[derive(PartialEq)]
@@ -74,7 +121,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
                 node: fields.spec().node_name().into(),
             })
         });
-    Some(Pod { named: named.collect(), resolver })
+    Some(Pod { named: named.collect(), resolver, fitness: fitness(pod) })
 }
 
 impl Pod {

@@ -1,0 +1,241 @@
+//! Translates a Compose project, as `compose config --format json` prints it, into the objects of a stack.
+//!
+//! Each step takes the keys that it honours out of the project, and whatever remains is named in a warning. A service
+//! becomes Docker's create request first, so its pod means the same as a container of `skein run`.
+
+mod build;
+mod files;
+mod health;
+mod keys;
+mod placement;
+mod ports;
+mod request;
+mod resources;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::collections::BTreeSet;
+
+use api::Object;
+use serde_json::{Value, json};
+
+pub use build::Build;
+pub use files::Source;
+use keys::Keys;
+
+/// The label with the name of an object's stack.
+pub const STACK: &str = "skein.dev/stack";
+/// The label with the name of the service that an object belongs to.
+pub const SERVICE: &str = "skein.dev/service";
+/// The digest of a pod's image. It is in the template so that a new image under the same name replaces the pods.
+const IMAGE_DIGEST: &str = "skein.dev/stack-image";
+/// The same for the versions of its secrets and configs.
+const FILE_VERSIONS: &str = "skein.dev/stack-files";
+
+/// What the translation needs to know besides the project.
+pub struct Context<'a> {
+    pub name: &'a str,
+    /// The node that has the project's files; `None` if they are not on a node.
+    pub node: Option<&'a str>,
+    /// The digest and the `Config` of an image that the cluster has.
+    pub image: &'a dyn Fn(&str) -> Option<(String, Value)>,
+    pub read: &'a dyn Fn(Source<'_>) -> Result<Vec<u8>, String>,
+    /// The networks, claims, Secrets and ConfigMaps that exist.
+    pub existing: &'a [Object],
+}
+
+#[derive(Debug, Default)]
+pub struct Stack {
+    /// Networks and claims. Others may use them too, so they are only created, and only if they are missing.
+    pub shared: Vec<Object>,
+    /// Secrets and ConfigMaps.
+    pub files: Vec<Object>,
+    /// Each comes after those that it depends on.
+    pub services: Vec<Service>,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct Service {
+    pub name: String,
+    pub image: String,
+    pub build: Option<Build>,
+    /// `always`, `missing` or `never`.
+    pub pull: &'static str,
+    pub dependencies: Vec<Dependency>,
+    /// A Deployment, DaemonSet or Job.
+    pub workload: Object,
+    /// The Service that publishes its ports on all nodes.
+    pub published: Option<Object>,
+}
+
+#[derive(Debug)]
+pub struct Dependency {
+    pub service: String,
+    pub condition: Condition,
+    pub is_required: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// A service's translation in progress.
+struct Draft<'a> {
+    context: &'a Context<'a>,
+    resources: &'a resources::Resources,
+    files: &'a files::Files,
+    name: &'a str,
+    keys: Keys,
+    deploy: Keys,
+    /// Why it must run on the node that has the project.
+    tie: Option<&'static str>,
+}
+
+impl Stack {
+    /// All objects, in the order of their creation.
+    pub fn objects(&self) -> impl Iterator<Item = &Object> {
+        let services = self.services.iter().flat_map(|one| one.published.iter().chain([&one.workload]));
+        self.shared.iter().chain(&self.files).chain(services)
+    }
+}
+
+impl Service {
+    /// Records which versions of the `stored` Secrets and ConfigMaps its pods mount. A hash would let readers of the
+    /// pod guess a secret.
+    pub fn record_versions(&mut self, stored: &[Object]) {
+        let sources = [("Secret", "/secret/secretName"), ("ConfigMap", "/configMap/name")];
+        let versions = self.workload.list("/spec/template/spec/volumes").iter().flat_map(|volume| {
+            sources.into_iter().filter_map(|(kind, pointer)| {
+                find(stored, kind, volume.pointer(pointer)?.as_str()?)?.resource_version()
+            })
+        });
+        let versions = versions.collect::<Vec<_>>().join(",");
+        if !versions.is_empty() {
+            self.workload.0["spec"]["template"]["metadata"]["annotations"][FILE_VERSIONS] = json!(versions);
+        }
+    }
+}
+
+/// The first of `objects` with this kind and name.
+pub fn find<'a>(objects: &'a [Object], kind: &str, name: &str) -> Option<&'a Object> {
+    objects.iter().find(|object| object.kind() == kind && object.name() == name)
+}
+
+pub fn check_name(name: &str) -> Result<String, String> {
+    let is_valid = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.len() <= 40
+        && api::names::is_label(&name.replace('_', "-"));
+    is_valid.then(|| name.into()).ok_or_else(|| {
+        "use at most 40 lower-case letters, digits, '-' and '_', starting with a letter and ending with a letter or digit".into()
+    })
+}
+
+/// An error is a message for the user.
+pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String> {
+    let mut project = Keys::of_project(project);
+    project.take("name");
+    let mut stack = Stack::default();
+    let resources = resources::translate(&mut project, context, &mut stack.shared)?;
+    let files = files::translate(&mut project, context, &mut stack.files)?;
+    let mut all = project.entries("services");
+    if all.is_empty() {
+        return Err("the file has no services: if they all have profiles, add --profile".into());
+    }
+    let dependencies: Vec<_> = all.iter_mut().map(|(_, keys)| dependencies(keys)).collect();
+    let awaited = dependencies.iter().flatten().filter(|one| one.condition == Condition::Completed);
+    let awaited: BTreeSet<String> = awaited.map(|one| one.service.clone()).collect();
+    let mut services: Vec<Service> = Vec::new();
+    for ((name, mut keys), dependencies) in all.into_iter().zip(dependencies) {
+        let deploy = keys.section("deploy");
+        let draft =
+            Draft { context, resources: &resources, files: &files, name: &name, keys, deploy, tie: None };
+        let service = draft.finish(awaited.contains(&name), dependencies);
+        let service = service.map_err(|why| format!("service {name}: {why}"))?;
+        if let Some(other) = services.iter().find(|other| other.workload.name() == service.workload.name()) {
+            return Err(format!(
+                "the names of the services {} and {name} are too similar: rename one",
+                other.name
+            ));
+        }
+        services.push(service);
+    }
+    ports::check_unique(&services)?;
+    stack.services = in_order(services)?;
+    stack.warnings = project.finish();
+    Ok(stack)
+}
+
+impl Draft<'_> {
+    fn finish(mut self, is_awaited: bool, dependencies: Vec<Dependency>) -> Result<Service, String> {
+        // Compose has applied these already.
+        ["profiles", "env_file", "label_file", "extends"]
+            .into_iter()
+            .for_each(|key| drop(self.keys.take(key)));
+        let image =
+            self.keys.text("image").unwrap_or_else(|| format!("{}-{}", self.context.name, plain(self.name)));
+        let build = build::translate(&mut self, &image);
+        let pull = match self.keys.peek("pull_policy").as_str() {
+            Some("always") => "always",
+            Some("never") => "never",
+            _ => "missing",
+        };
+        self.keys.accept("pull_policy", &["always", "never", "missing", "if_not_present", "build"]);
+        let ports = ports::translate(&mut self)?;
+        let mut pod = request::pod(&mut self, &image, ports.on_host)?;
+        health::translate(&mut pod);
+        files::mount(&mut self, &mut pod)?;
+        let workload = workload::translate(&mut self, pod, is_awaited)?;
+        let published = ports::service(&self, ports.on_all_nodes, &workload);
+        Ok(Service { name: self.name.into(), image, build, pull, dependencies, workload, published })
+    }
+
+    /// The labels that select its pods.
+    fn labels(&self) -> Value {
+        json!({STACK: self.context.name, SERVICE: self.name})
+    }
+
+    fn warn(&self, text: &str) {
+        self.keys.warn(format!("service {}: {text}", self.name));
+    }
+}
+
+/// A name without the characters that Compose allows and Kubernetes does not.
+fn plain(name: &str) -> String {
+    name.to_lowercase().replace(['_', '.'], "-")
+}
+
+fn dependencies(service: &mut Keys) -> Vec<Dependency> {
+    let links = service.peek("links").as_array().cloned().unwrap_or_default();
+    let all = service.entries("depends_on").into_iter().map(|(name, mut keys)| {
+        let condition = match keys.text("condition").as_deref() {
+            Some("service_healthy") => Condition::Healthy,
+            Some("service_completed_successfully") => Condition::Completed,
+            _ => Condition::Started,
+        };
+        // Compose adds it for each link.
+        if links.iter().any(|link| link.as_str().and_then(|link| link.split(':').next()) == Some(&name)) {
+            keys.take("restart");
+        }
+        Dependency { service: name, condition, is_required: keys.take("required") != false }
+    });
+    all.collect()
+}
+
+fn in_order(mut rest: Vec<Service>) -> Result<Vec<Service>, String> {
+    let mut ordered = Vec::new();
+    while !rest.is_empty() {
+        let waiting: BTreeSet<String> = rest.iter().map(|service| service.name.clone()).collect();
+        let is_free =
+            |service: &mut Service| service.dependencies.iter().all(|one| !waiting.contains(&one.service));
+        ordered.extend(rest.extract_if(.., is_free));
+        if rest.len() == waiting.len() {
+            return Err(format!("depends_on has a cycle among {}", Vec::from_iter(waiting).join(", ")));
+        }
+    }
+    Ok(ordered)
+}

@@ -1,0 +1,46 @@
+//! Translates a service's `build` into the arguments of `skein build`.
+
+use std::path::Path;
+
+use super::Draft;
+
+#[derive(Debug)]
+pub struct Build {
+    pub arguments: Vec<String>,
+    /// The text of the Dockerfile, if it is inline. The arguments then name none.
+    pub dockerfile: Option<String>,
+}
+
+pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
+    let mut keys = draft.keys.section("build");
+    let context = keys.text("context")?;
+    let mut arguments = vec![format!("--tag={image}")];
+    let dockerfile = keys.text("dockerfile_inline");
+    if let Some(file) = keys.text("dockerfile").filter(|_| dockerfile.is_none()) {
+        let directory = if context.starts_with('/') { context.as_str() } else { "" };
+        arguments.push(format!("--file={}", Path::new(directory).join(file).display()));
+    }
+    for key in ["target", "network"] {
+        arguments.extend(keys.text(key).map(|value| format!("--{key}={value}")));
+    }
+    for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
+        arguments.extend((keys.take(key) == true).then(|| flag.to_string()));
+    }
+    for (key, flag) in [("tags", "tag"), ("extra_hosts", "add-host")] {
+        arguments.extend(keys.texts(key).iter().map(|value| format!("--{flag}={value}")));
+    }
+    for (key, flag) in [("args", "build-arg"), ("labels", "label"), ("additional_contexts", "build-context")]
+    {
+        arguments.extend(keys.pairs(key).iter().map(|(name, value)| format!("--{flag}={name}={value}")));
+    }
+    for mut secret in keys.items("secrets") {
+        let source = secret.text("source").unwrap_or_default();
+        let id = secret.text("target").unwrap_or(source.clone());
+        match draft.files.for_builds.get(&source) {
+            Some(option) => arguments.push(format!("--secret=id={id},{option}")),
+            None => secret.ignored(&source, "a build cannot read an external secret"),
+        }
+    }
+    arguments.extend(["--".into(), context]);
+    Some(Build { arguments, dockerfile })
+}

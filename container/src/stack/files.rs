@@ -1,0 +1,133 @@
+//! Translates secrets and configs into Secrets and ConfigMaps, and mounts each as one file.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+
+use super::keys::Keys;
+use super::{Context, Draft, STACK, find, plain};
+
+/// The key of the project and of a service, the kind, and the default directory.
+const SORTS: [(&str, &str, &str); 2] = [("secrets", "Secret", "/run/secrets"), ("configs", "ConfigMap", "")];
+const KEY: &str = "content";
+const READABLE_BY_ALL: u32 = 0o444;
+
+/// Where the content of a secret or config comes from.
+#[derive(Debug, Clone, Copy)]
+pub enum Source<'a> {
+    File(&'a str),
+    Variable(&'a str),
+}
+
+#[derive(Default)]
+pub(super) struct Files {
+    /// The name of the object and the key in it, by the kind and the key in the project.
+    stored: BTreeMap<(&'static str, String), (String, String)>,
+    /// The source of each secret, as `skein build --secret` takes it.
+    pub for_builds: BTreeMap<String, String>,
+}
+
+pub(super) fn translate(
+    project: &mut Keys,
+    context: &Context<'_>,
+    objects: &mut Vec<Object>,
+) -> Result<Files, String> {
+    let mut files = Files::default();
+    let services = project.peek("services").clone();
+    for (section, kind, _) in SORTS {
+        let services = services.as_object().into_iter().flat_map(|all| all.values());
+        let mounted: Vec<&Value> = services.filter_map(|one| one[section].as_array()).flatten().collect();
+        for (key, mut keys) in project.entries(section) {
+            let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
+            let failed = |why| format!("{section}.{key}: {why}");
+            if keys.take("external") == true {
+                files.stored.insert((kind, key.clone()), external(context, kind, &name).map_err(failed)?);
+                continue;
+            }
+            let (file, variable, content) =
+                (keys.text("file"), keys.text("environment"), keys.text("content"));
+            let source = file.as_deref().map(Source::File).or(variable.as_deref().map(Source::Variable));
+            if let Some(source) = source.filter(|_| kind == "Secret") {
+                let option = match source {
+                    Source::File(path) => format!("src={path}"),
+                    Source::Variable(name) => format!("env={name}"),
+                };
+                files.for_builds.insert(key.clone(), option);
+            }
+            // A secret that only a build uses is not stored.
+            if !mounted.iter().any(|mount| mount["source"] == key) {
+                continue;
+            }
+            let content =
+                source.map_or(Ok(content.unwrap_or_default().into_bytes()), context.read).map_err(failed)?;
+            let mut object =
+                Object(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": plain(&name)}}));
+            if find(objects, kind, object.name()).is_some() {
+                return Err(failed("its name is too similar to another: rename it".into()));
+            }
+            match str::from_utf8(&content) {
+                _ if kind == "Secret" => object.set(&["data", KEY], json!(BASE64_STANDARD.encode(&content))),
+                Ok(text) => object.set(&["data", KEY], json!(text)),
+                Err(_) => object.set(&["binaryData", KEY], json!(BASE64_STANDARD.encode(&content))),
+            }
+            crate::labels::store(&mut object, keys.pairs("labels"));
+            object.set_label(STACK, context.name);
+            files.stored.insert((kind, key), (object.name().into(), KEY.into()));
+            objects.push(object);
+        }
+    }
+    Ok(files)
+}
+
+/// The name and the only key of an existing object.
+fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, String), String> {
+    let found = find(context.existing, kind, name).or(find(context.existing, kind, &plain(name)));
+    let object = found.ok_or_else(|| {
+        let command = if kind == "Secret" { "secret generic" } else { "configmap" };
+        format!("{name} not found: create it with 'skein create {command} {} --from-file=FILE'", plain(name))
+    })?;
+    let maps = ["data", "binaryData"].into_iter().filter_map(|field| object.0[field].as_object());
+    match maps.flat_map(|map| map.keys()).collect::<Vec<_>>()[..] {
+        [key] => Ok((object.name().into(), key.clone())),
+        _ => Err(format!("{kind} {} must have exactly one key, which becomes the file", object.name())),
+    }
+}
+
+pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), String> {
+    for (section, kind, directory) in SORTS {
+        for (number, mut keys) in draft.keys.items(section).into_iter().enumerate() {
+            let source = keys.text("source").unwrap_or_default();
+            let stored = draft.files.stored.get(&(kind, source.clone()));
+            let (name, key) = stored.ok_or_else(|| format!("{section}.{source} is not defined"))?;
+            let target = keys.text("target").unwrap_or(source);
+            let target = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
+            let mut mode = match keys.take("mode") {
+                Value::String(octal) => u32::from_str_radix(&octal, 8).ok(),
+                number => number.as_u64().and_then(|mode| mode.try_into().ok()),
+            };
+            for owner in ["uid", "gid"] {
+                if keys.text(owner).is_some_and(|id| id != "0") {
+                    keys.ignored(
+                        owner,
+                        "the file belongs to root, and all users of the container can read it",
+                    );
+                    mode = mode.map(|mode| mode | READABLE_BY_ALL);
+                }
+            }
+            let (id, mode) = (format!("{section}-{number}"), mode.unwrap_or(READABLE_BY_ALL));
+            let volume = match kind {
+                "Secret" => json!({"name": id, "secret": {"secretName": name, "defaultMode": mode}}),
+                _ => json!({"name": id, "configMap": {"name": name, "defaultMode": mode}}),
+            };
+            let mount = json!({"name": id, "mountPath": target, "subPath": key, "readOnly": true});
+            for (list, item) in [("/spec/volumes", volume), ("/spec/containers/0/volumeMounts", mount)] {
+                if let Some(list) = pod.0.pointer_mut(list).and_then(Value::as_array_mut) {
+                    list.push(item);
+                }
+            }
+        }
+    }
+    Ok(())
+}

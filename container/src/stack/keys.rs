@@ -1,0 +1,135 @@
+//! A mapping of the project whose keys are taken one by one. When it is dropped, it names those that remain.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use jiff::SignedDuration;
+use serde_json::{Map, Value};
+
+pub(super) struct Keys {
+    /// Such as `services.web.`.
+    path: String,
+    rest: Map<String, Value>,
+    warnings: Rc<RefCell<Vec<String>>>,
+}
+
+impl Keys {
+    pub fn of_project(mut project: Value) -> Keys {
+        unescape(&mut project);
+        Keys { path: String::new(), rest: into_map(project), warnings: Rc::default() }
+    }
+
+    /// The warnings about this mapping, and about all its parts that have been dropped.
+    pub fn finish(self) -> Vec<String> {
+        let warnings = Rc::clone(&self.warnings);
+        drop(self);
+        warnings.take()
+    }
+
+    pub fn warn(&self, warning: String) {
+        let mut all = self.warnings.borrow_mut();
+        if !all.contains(&warning) {
+            all.push(warning);
+        }
+    }
+
+    /// Names a key that is not honoured, and what happens instead.
+    pub fn ignored(&self, key: &str, instead: &str) {
+        self.warn(format!("{}{key} is not supported: {instead}", self.path));
+    }
+
+    pub fn peek(&self, key: &str) -> &Value {
+        self.rest.get(key).unwrap_or(&Value::Null)
+    }
+
+    pub fn take(&mut self, key: &str) -> Value {
+        self.rest.remove(key).unwrap_or_default()
+    }
+
+    /// Takes a key only if it has one of these values.
+    pub fn accept(&mut self, key: &str, values: &[&str]) {
+        if values.iter().any(|value| self.peek(key) == value) {
+            self.take(key);
+        }
+    }
+
+    pub fn text(&mut self, key: &str) -> Option<String> {
+        Some(text(&self.take(key))).filter(|text| !text.is_empty())
+    }
+
+    pub fn texts(&mut self, key: &str) -> Vec<String> {
+        self.take(key).as_array().into_iter().flatten().map(text).collect()
+    }
+
+    /// The pairs of a mapping, without those that have no value.
+    pub fn pairs(&mut self, key: &str) -> Vec<(String, String)> {
+        let all = into_map(self.take(key)).into_iter().filter(|(_, value)| !value.is_null());
+        all.map(|(name, value)| (name, text(&value))).collect()
+    }
+
+    /// Compose prints sizes as strings.
+    pub fn number<T: std::str::FromStr>(&mut self, key: &str) -> Result<Option<T>, String> {
+        let parsed = self.text(key).map(|text| text.parse().map_err(|_| format!("invalid {key} {text:?}")));
+        parsed.transpose()
+    }
+
+    pub fn duration(&mut self, key: &str) -> Result<Option<SignedDuration>, String> {
+        self.number(key)
+    }
+
+    pub fn section(&mut self, key: &str) -> Keys {
+        let value = self.take(key);
+        self.part(key, value)
+    }
+
+    /// A mapping of names to mappings.
+    pub fn entries(&mut self, key: &str) -> Vec<(String, Keys)> {
+        let all = into_map(self.take(key)).into_iter();
+        all.map(|(name, value)| (name.clone(), self.part(&format!("{key}.{name}"), value))).collect()
+    }
+
+    /// A list of mappings.
+    pub fn items(&mut self, key: &str) -> Vec<Keys> {
+        let all = self.take(key);
+        all.as_array().into_iter().flatten().map(|value| self.part(key, value.clone())).collect()
+    }
+
+    fn part(&self, key: &str, value: Value) -> Keys {
+        Keys {
+            path: format!("{}{key}.", self.path),
+            rest: into_map(value),
+            warnings: Rc::clone(&self.warnings),
+        }
+    }
+}
+
+impl Drop for Keys {
+    fn drop(&mut self) {
+        let is_empty = |value: &Value| value.is_null() || value.as_object().is_some_and(Map::is_empty);
+        for (key, _) in self.rest.iter().filter(|(key, value)| !key.starts_with("x-") && !is_empty(value)) {
+            self.warn(format!("{}{key} is not supported and has no effect", self.path));
+        }
+    }
+}
+
+fn into_map(value: Value) -> Map<String, Value> {
+    if let Value::Object(map) = value { map } else { Map::new() }
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Compose doubles each `$`, so that its output is a valid input.
+fn unescape(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace("$$", "$"),
+        Value::Array(items) => items.iter_mut().for_each(unescape),
+        Value::Object(fields) => fields.values_mut().for_each(unescape),
+        _ => {}
+    }
+}

@@ -1,0 +1,89 @@
+//! Translates `deploy.placement`, and pins a service that needs one node's files or addresses.
+
+use api::Object;
+use serde_json::{Value, json};
+
+use super::Draft;
+
+const HOSTNAME: &str = "kubernetes.io/hostname";
+const ARCHITECTURE: &str = "kubernetes.io/arch";
+
+pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool) -> Result<(), String> {
+    let mut keys = draft.deploy.section("placement");
+    let mut rules = Vec::new();
+    for text in keys.texts("constraints") {
+        if text.trim_start().starts_with("node.role") {
+            keys.ignored(
+                &format!("constraints {text:?}"),
+                "nodes have no roles; use node.labels or node.hostname",
+            );
+        } else {
+            rules.push(constraint(&text)?);
+        }
+    }
+    let named = rules.iter().find(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
+    let named = named.and_then(|rule| rule["values"][0].as_str());
+    match (draft.tie, named, draft.context.node) {
+        (None, ..) => {}
+        (Some(why), Some(node), _) => draft.warn(&format!("it has {why}, which refers to node {node}")),
+        (Some(why), None, _) if is_global => {
+            draft.warn(&format!("it has {why}, which refers to each pod's own node"))
+        }
+        (Some(why), None, Some(node)) => {
+            draft.warn(&format!("pinned to node {node}, because it has {why}: it does not fail over"));
+            rules.push(json!({"key": HOSTNAME, "operator": "In", "values": [node]}));
+        }
+        (Some(why), None, None) => {
+            return Err(format!(
+                "it has {why}, and this machine is not a node: deploy on a node, or add the constraint 'node.hostname == NAME'"
+            ));
+        }
+    }
+    let (spec, selector) = (&mut pod.0["spec"], json!({"matchLabels": draft.labels()}));
+    let required = "requiredDuringSchedulingIgnoredDuringExecution";
+    if !rules.is_empty() {
+        spec["affinity"]["nodeAffinity"][required] =
+            json!({"nodeSelectorTerms": [{"matchExpressions": rules}]});
+    }
+    if keys.peek("max_replicas_per_node") == 1 {
+        keys.take("max_replicas_per_node");
+        spec["affinity"]["podAntiAffinity"][required] =
+            json!([{"labelSelector": selector, "topologyKey": HOSTNAME}]);
+    }
+    let spreads = keys.items("preferences").into_iter().map(|mut preference| {
+        let key = label(&preference.text("spread").unwrap_or_default())?;
+        Ok(json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector}))
+    });
+    let spreads = spreads.collect::<Result<Vec<Value>, String>>()?;
+    if !spreads.is_empty() {
+        spec["topologySpreadConstraints"] = json!(spreads);
+    }
+    Ok(())
+}
+
+fn constraint(text: &str) -> Result<Value, String> {
+    let mut parts = [("==", "In"), ("!=", "NotIn")]
+        .into_iter()
+        .filter_map(|(sign, operator)| Some((text.split_once(sign)?, operator)));
+    let ((attribute, value), operator) =
+        parts.next().ok_or(format!("invalid constraint {text:?}: use == or !="))?;
+    let key = label(attribute.trim())?;
+    let value = match value.trim() {
+        "x86_64" if key == ARCHITECTURE => "amd64",
+        "aarch64" if key == ARCHITECTURE => "arm64",
+        value => value,
+    };
+    Ok(json!({"key": key, "operator": operator, "values": [value]}))
+}
+
+/// The node label that stands for one of Swarm's attributes.
+fn label(attribute: &str) -> Result<String, String> {
+    match attribute {
+        "node.hostname" => Ok(HOSTNAME.into()),
+        "node.platform.os" => Ok("kubernetes.io/os".into()),
+        "node.platform.arch" => Ok(ARCHITECTURE.into()),
+        _ => attribute.strip_prefix("node.labels.").map(String::from).ok_or_else(|| {
+            format!("placement by {attribute:?} is not supported: use node.hostname, node.labels.NAME or node.platform")
+        }),
+    }
+}

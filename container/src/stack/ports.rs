@@ -1,0 +1,92 @@
+//! Translates `ports`. As in Swarm, a port is published on all nodes, unless it has `mode: host` or an address.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::network::{ANY_NODE_PORT, NETWORK, NODE_PORTS};
+use serde_json::{Value, json};
+
+use super::{Draft, Service};
+
+#[derive(Default)]
+pub(super) struct Ports {
+    /// Docker's `PortBindings`.
+    pub on_host: BTreeMap<String, Vec<Value>>,
+    /// The ports of a Service.
+    pub on_all_nodes: Vec<Value>,
+}
+
+pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
+    // Every port is open within a network.
+    draft.keys.take("expose");
+    let mut ports = Ports::default();
+    let mut networks = draft.keys.peek("networks").as_object().into_iter().flat_map(|all| all.keys());
+    if !networks.any(|key| draft.resources.networks.get(key).is_some_and(|network| !network.is_internal)) {
+        if !draft.keys.take("ports").is_null() {
+            draft.keys.ignored("ports", "the service has no network of its own that is not internal");
+        }
+        return Ok(ports);
+    }
+    for mut keys in draft.keys.items("ports") {
+        let target: u16 = keys.number("target")?.ok_or("a port has no target")?;
+        let protocol = keys.text("protocol").unwrap_or_else(|| "tcp".into());
+        let published = keys.text("published").filter(|text| text != "0").map(|text| {
+            crate::ports::range(&text)
+                .map(|range| *range.start())
+                .ok_or(format!("invalid published port {text:?}"))
+        });
+        let published = published.transpose()?;
+        let address = keys.text("host_ip").filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
+        // These only describe the port.
+        ["name", "app_protocol"].into_iter().for_each(|key| drop(keys.take(key)));
+        if keys.take("mode") == "host" || address.is_some() {
+            let published = published
+                .ok_or(format!("port {target} is published on one node: give it a published port"))?;
+            draft.tie = draft.tie.or(address.as_ref().map(|_| "a port on one address"));
+            let binding = json!({"HostIp": address, "HostPort": published.to_string()});
+            ports.on_host.entry(format!("{target}/{protocol}")).or_default().push(binding);
+            continue;
+        }
+        let number = published.unwrap_or(target);
+        let name = format!("{protocol}-{number}");
+        let mut port =
+            json!({"name": name, "protocol": protocol.to_uppercase(), "port": number, "targetPort": target});
+        published.into_iter().for_each(|number| port["nodePort"] = json!(number));
+        // A file may list a port for IPv4 and for IPv6.
+        if !ports.on_all_nodes.contains(&port) {
+            ports.on_all_nodes.push(port);
+        }
+    }
+    Ok(ports)
+}
+
+pub(super) fn service(draft: &Draft<'_>, ports: Vec<Value>, workload: &Object) -> Option<Object> {
+    let network = workload.0["spec"]["template"]["metadata"]["annotations"][NETWORK].as_str()?;
+    let needs_any =
+        ports.iter().filter_map(|port| port["nodePort"].as_i64()).any(|port| !NODE_PORTS.contains(&port));
+    let mut service = Object(json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": workload.name(), "labels": draft.labels(), "annotations": {NETWORK: network}},
+        "spec": {"type": "NodePort", "selector": draft.labels(), "ports": ports},
+    }));
+    if needs_any {
+        service.set_annotation(ANY_NODE_PORT, "true");
+    }
+    (!ports.is_empty()).then_some(service)
+}
+
+pub(super) fn check_unique(services: &[Service]) -> Result<(), String> {
+    let mut owners = BTreeMap::new();
+    for service in services {
+        let ports = service.published.iter().flat_map(|published| published.list("/spec/ports"));
+        for port in ports.filter_map(|port| port["nodePort"].as_i64()) {
+            if let Some(other) = owners.insert(port, &service.name).filter(|other| **other != service.name) {
+                return Err(format!(
+                    "the services {other} and {} both publish port {port}: change one",
+                    service.name
+                ));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Translates a project's networks and volumes. They have the names that Compose gives them.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::containers::{self, NAME, NAMED, names};
+use serde_json::{Value, json};
+
+use super::keys::Keys;
+use super::{Context, STACK, find};
+use crate::labels;
+
+/// By their keys in the project.
+#[derive(Default)]
+pub(super) struct Resources {
+    pub networks: BTreeMap<String, Network>,
+    pub volumes: BTreeMap<String, String>,
+}
+
+pub(super) struct Network {
+    pub name: String,
+    pub is_internal: bool,
+}
+
+pub(super) fn translate(
+    project: &mut Keys,
+    context: &Context<'_>,
+    objects: &mut Vec<Object>,
+) -> Result<Resources, String> {
+    let mut all = Resources::default();
+    for (key, mut keys) in project.entries("networks") {
+        let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
+        let stored = find(context.existing, "Network", &name);
+        let own = match keys.take("external") == true {
+            true if stored.is_none() && name != api::network::DEFAULT => {
+                return Err(format!(
+                    "external network {name} not found: create it with 'skein network create {name}'"
+                ));
+            }
+            true => None,
+            false => Some(network(&name, &mut keys).map_err(|why| format!("network {key}: {why}"))?),
+        };
+        let is_internal = |network: &Object| network.0["spec"]["internal"] == true;
+        if let Some((own, stored)) = own.as_ref().zip(stored) {
+            let differs = |field| ![stored.text(field), ""].contains(&own.text(field));
+            if is_internal(own) != is_internal(stored) || differs("/spec/cidr") || differs("/spec/gateway") {
+                return Err(format!(
+                    "network {name} exists with other settings, and a network cannot be changed: give it another name, or remove the stack first"
+                ));
+            }
+        }
+        let is_internal = stored.or(own.as_ref()).is_some_and(is_internal);
+        objects.extend(own);
+        all.networks.insert(key, Network { name, is_internal });
+    }
+    for (key, mut keys) in project.entries("volumes") {
+        let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
+        let claim = claim(&name, &mut keys).map_err(|why| format!("volume {key}: {why}"))?;
+        match keys.take("external") == true {
+            true if find(context.existing, claim.kind(), claim.name()).is_none() => {
+                return Err(format!(
+                    "external volume {name} not found: create it with 'skein volume create {name}'"
+                ));
+            }
+            true => {}
+            false => objects.push(claim),
+        }
+        all.volumes.insert(key, name);
+    }
+    objects.iter_mut().for_each(|object| object.set_label(STACK, context.name));
+    Ok(all)
+}
+
+fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
+    // Containers can join every network.
+    keys.take("attachable");
+    let mut ipam = keys.section("ipam");
+    ipam.accept("driver", &["default"]);
+    let ranges = ipam.items("config").into_iter();
+    let ranges: Value =
+        ranges.map(|mut one| json!({"Subnet": one.take("subnet"), "Gateway": one.take("gateway")})).collect();
+    let request = json!({
+        "Name": name, "Driver": keys.take("driver"), "Internal": keys.take("internal"), "Labels": keys.take("labels"),
+        "IPAM": {"Config": ranges},
+    });
+    crate::network::create(request).map(|(network, _)| network)
+}
+
+fn claim(name: &str, keys: &mut Keys) -> Result<Object, String> {
+    // The data would be stored elsewhere than the file says.
+    if keys.text("driver").is_some_and(|driver| driver != "local") || !keys.pairs("driver_opts").is_empty() {
+        return Err(
+            "driver and driver_opts are not supported: mount the share on the node, and use a bind mount"
+                .into(),
+        );
+    }
+    let mut claim = containers::claim(&names::of_object(name)?, NAMED);
+    labels::store(&mut claim, keys.pairs("labels"));
+    if claim.name() != name {
+        claim.set_annotation(NAME, name);
+    }
+    Ok(claim)
+}

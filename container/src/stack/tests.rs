@@ -1,0 +1,171 @@
+//! Tests the translation of projects, written as Compose prints them.
+
+use super::*;
+
+fn on(node: Option<&str>, project: Value) -> Result<Stack, String> {
+    let check = json!({"Test": ["CMD", "check"], "Interval": 2_000_000_000});
+    let image = &|name: &str| {
+        (name == "db").then(|| ("sha256:1".into(), json!({"Healthcheck": check, "Volumes": {"/data": {}}})))
+    };
+    let existing =
+        [Object(json!({"kind": "Secret", "metadata": {"name": "old-key"}, "data": {"key.pem": ""}}))];
+    translate(project, &Context { name: "s", node, image, read: &|_| Ok(b"hi".into()), existing: &existing })
+}
+
+fn project(mut service: Value) -> Value {
+    service["image"] = service.get("image").cloned().unwrap_or(json!("app"));
+    if service.get("networks").is_none() && service.get("network_mode").is_none() {
+        service["networks"] = json!({"default": null});
+    }
+    json!({
+        "name": "s", "x-anchor": 1, "services": {"my_app": service}, "volumes": {"data": {"name": "s_data"}},
+        "networks": {"default": {"name": "s_default", "ipam": {}}, "back": {"name": "s_back", "internal": true}},
+        "secrets": {"token": {"name": "s_token", "file": "/token"}, "key": {"name": "old_key", "external": true}},
+        "configs": {"motd": {"name": "s_motd", "content": "$$5"}},
+    })
+}
+
+fn stack(service: Value) -> Stack {
+    on(Some("host1"), project(service)).unwrap()
+}
+
+fn template(stack: &Stack) -> Object {
+    Object(stack.services[0].workload.0["spec"]["template"].clone())
+}
+
+#[test]
+fn a_service_is_a_deployment_with_its_name_in_each_network() {
+    let stack = stack(json!({
+        "command": ["echo", "$$A"], "entrypoint": null, "environment": {"A": "1", "UNSET": null}, "restart": "always",
+        "networks": {"back": {"aliases": ["api"]}, "default": null}, "expose": ["80"], "stop_grace_period": "1m30s",
+        "deploy": {"replicas": 3, "resources": {"limits": {"cpus": 0.5}, "reservations": {"memory": "1024"}}},
+    }));
+    let (workload, pod) = (&stack.services[0].workload, template(&stack));
+    assert_eq!(stack.warnings, [""; 0]);
+    assert_eq!(
+        (workload.kind(), workload.name(), workload.int("/spec/replicas")),
+        ("Deployment", "s-my-app", 3)
+    );
+    let container = &pod.0["spec"]["containers"][0];
+    assert_eq!(container["args"], json!(["echo", "$$A"]), "escaped once");
+    assert_eq!(container["env"], json!([{"name": "A", "value": "1"}]));
+    assert_eq!(
+        container["resources"],
+        json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "0", "memory": "1024"}})
+    );
+    assert_eq!(pod.int("/spec/terminationGracePeriodSeconds"), 90);
+    assert!(!api::containers::is(&pod, api::containers::CONTAINER));
+    let networks = api::containers::sandbox::Sandbox::of(&pod).unwrap().networks.unwrap();
+    assert_eq!(networks[0].network, "s_default", "the internal network has no default route");
+    assert_eq!(networks[1].aliases, ["api", "my_app", "s_my_app", "tasks.my_app"]);
+}
+
+#[test]
+fn every_key_that_is_not_honoured_is_named() {
+    let stack = stack(json!({
+        "dns": ["192.0.2.1"], "develop": {"watch": []}, "x-own": 1, "build": {"context": "/a", "ssh": ["default"]},
+        "deploy": {"update_config": {"monitor": "1s"}, "placement": {"max_replicas_per_node": 2}, "restart_policy": {"delay": "1s"}},
+        "networks": {"default": {"ipv6_address": "2001:db8::1"}}, "secrets": [{"source": "token", "uid": "5"}],
+    }));
+    let mut named: Vec<_> = stack
+        .warnings
+        .iter()
+        .filter_map(|text| text.strip_prefix("services.my_app.")?.split(' ').next())
+        .collect();
+    named.sort_unstable();
+    let expected = "build.ssh deploy.placement.max_replicas_per_node deploy.restart_policy.delay deploy.update_config.monitor develop dns networks.default.ipv6_address secrets.uid";
+    assert_eq!(named.join(" "), expected);
+}
+
+#[test]
+fn what_would_mean_something_else_is_refused() {
+    let volume = json!([{"type": "volume", "source": "data", "target": "/a"}]);
+    for (service, words) in [
+        (json!({"network_mode": "service:vpn"}), "network_mode refers to another container"),
+        (json!({"volumes_from": ["a"]}), "volumes_from refers"),
+        (json!({"volumes": volume, "deploy": {"mode": "global"}}), "a global service cannot mount it"),
+        (
+            json!({"networks": {"back": {"ipv4_address": "10.9.0.5"}}, "scale": 2}),
+            "cannot share an ipv4_address",
+        ),
+        (json!({"deploy": {"placement": {"constraints": ["node.id == 1"]}}}), "node.id"),
+        (json!({"depends_on": {"my_app": {}}}), "cycle among my_app"),
+        (json!({"stop_grace_period": "soon"}), "invalid stop_grace_period"),
+    ] {
+        let error = on(Some("host1"), project(service)).unwrap_err();
+        assert!(error.contains(words), "{error}");
+    }
+    for wrong in [
+        json!([]),
+        json!({"services": 1}),
+        json!({"services": {"a": {"ports": 1, "volumes": [1], "labels": 2}}}),
+    ] {
+        assert!(on(None, wrong).is_err());
+    }
+}
+
+#[test]
+fn a_bind_mount_pins_its_service() {
+    let service = json!({"volumes": [{"type": "bind", "source": "/a", "target": "/a", "bind": {"create_host_path": true}}]});
+    let stack = stack(service.clone());
+    assert!(
+        matches!(&stack.warnings[..], [one] if one.contains("pinned to node host1")),
+        "{:?}",
+        stack.warnings
+    );
+    assert!(template(&stack).0["spec"]["affinity"].to_string().contains("host1"));
+    assert!(on(None, project(service)).unwrap_err().contains("this machine is not a node"));
+}
+
+#[test]
+fn the_image_supplies_its_health_check_and_volumes() {
+    let pod = template(&stack(json!({"image": "db", "healthcheck": {"start_period": "10s", "retries": 2}})));
+    let container = &pod.0["spec"]["containers"][0];
+    let probe = |failures| json!({"exec": {"command": ["check"]}, "periodSeconds": 2, "failureThreshold": failures, "timeoutSeconds": 30});
+    assert_eq!((&container["startupProbe"], &container["livenessProbe"]), (&probe(8), &probe(2)));
+    assert_eq!(pod.0["spec"]["volumes"], json!([{"name": "anonymous-0", "emptyDir": {}}]));
+    let pod = template(&stack(json!({"image": "db", "healthcheck": {"disable": true}})));
+    assert!(pod.0["spec"]["containers"][0].get("livenessProbe").is_none());
+}
+
+#[test]
+fn ports_are_published_on_all_nodes_unless_they_name_one() {
+    let ports = json!([{"mode": "ingress", "target": 80, "published": "8080"}, {"target": 81}, {"mode": "host", "target": 82, "published": "82"}]);
+    let stack = stack(json!({"ports": ports}));
+    let service = stack.services[0].published.as_ref().unwrap();
+    assert_eq!(
+        Vec::from_iter(service.list("/spec/ports").iter().map(|port| port["nodePort"].as_i64())),
+        [Some(8080), None]
+    );
+    assert_eq!(Vec::from_iter(crate::ports::of_host(&template(&stack))), [82]);
+}
+
+#[test]
+fn secrets_and_configs_are_single_files() {
+    let secrets = json!([{"source": "token", "mode": "0400"}, {"source": "key", "target": "/etc/key"}]);
+    let stack = stack(json!({"secrets": secrets, "configs": [{"source": "motd"}]}));
+    assert_eq!(Vec::from_iter(stack.files.iter().map(|file| file.text("/data/content"))), ["aGk=", "$5"]);
+    let pod = template(&stack);
+    let mounts = pod
+        .list("/spec/containers/0/volumeMounts")
+        .iter()
+        .map(|one| json!([one["mountPath"], one["subPath"]]));
+    assert_eq!(
+        mounts.collect::<Value>(),
+        json!([["/run/secrets/token", "content"], ["/etc/key", "key.pem"], ["/motd", "content"]])
+    );
+    assert_eq!(pod.int("/spec/volumes/0/secret/defaultMode"), 0o400);
+}
+
+#[test]
+fn a_service_follows_its_dependencies_and_one_that_must_complete_is_a_job() {
+    let mut project = project(
+        json!({"depends_on": {"setup": {"condition": "service_completed_successfully", "required": true}}}),
+    );
+    project["services"]["setup"] = json!({"image": "app"});
+    let stack = on(None, project).unwrap();
+    assert_eq!(
+        Vec::from_iter(stack.services.iter().map(|service| service.workload.kind())),
+        ["Job", "Deployment"]
+    );
+}

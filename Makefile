@@ -110,10 +110,11 @@ box: package ## Build the package and a libvirt box for `vagrant up` (needs root
 	@scripts/setup.sh vm
 	@testbed/vm/box.sh
 
-clients: ## Test kubectl, Python's kubernetes and kr8s, and Rust's kube against a cluster (needs root; ARGS: commands from its result table)
+clients: ## Test kubectl, Python's kubernetes and kr8s, Rust's kube, and Docker's clients against a cluster (needs root and micromamba; ARGS: commands from its result table)
 	@scripts/setup.sh clients
 	@scripts/build.sh --workspace --bins
 	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/debug/testbed lend .cache/clients/python/bin/python -B testbed/clients $(ARGS)
+	$(if $(ARGS),,@scripts/setup.sh programs && $(MAKE) test ARGS="--profile long -E 'test(/^programs::docker::/)'")
 
 parity: ## Compare the API's responses with kube-apiserver's (needs root and micromamba; ARGS: TOPIC[/CASE]..., or --shell)
 	@scripts/setup.sh parity

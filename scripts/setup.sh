@@ -14,7 +14,7 @@
 #   scripts/setup.sh vm          and QEMU, for checks on whole machines (vm-arm64: also for arm64 machines)
 #   scripts/setup.sh clients     and the clients of other people that speak to a cluster: kubectl, Python's, Rust's
 #   scripts/setup.sh parity      and what bench-api installs, with PyYAML, for the differential test of the API
-#   scripts/setup.sh programs    and Helm and k9s, and Traefik, Prometheus, Patroni and kopf, which tests run in pods (needs micromamba)
+#   scripts/setup.sh programs    and Helm, k9s and Docker's clients, and Traefik, Prometheus, Patroni and kopf, which tests run in pods (needs micromamba)
 #
 # Made for Debian 12 and newer. Tools that are not Debian packages go to .cache/tools. No service of an installed package
 # is started or enabled. The environment for later commands is written to .cache/env.
@@ -72,6 +72,8 @@ TRAEFIK=3.7.1
 PROMETHEUS=2.34.0
 PATRONI=4.1.5
 HELM=4.2.0
+COMPOSE=5.5.1
+DOCKER_CLI=29.5.2
 K9S=0.50.18
 
 tools=$PWD/.cache/tools
@@ -221,17 +223,20 @@ programs() {
     conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS"
     conda_forge helm "kubernetes-helm=$HELM"
     conda_forge k9s "k9s=$K9S"
+    conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI"
     python_environment .cache/python testbed/parity/requirements.txt
-    local pip=(.cache/python/bin/pip install --quiet --disable-pip-version-check --no-deps) libraries=testbed/programs/requirements.txt
+    local pip=(.cache/python/bin/pip install --quiet --disable-pip-version-check --no-deps) libraries target
     if [ ! -d ".cache/programs/patroni/patroni-$PATRONI.dist-info" ]; then
         rm -rf .cache/programs/patroni
         "${pip[@]}" --target .cache/programs/patroni "patroni==$PATRONI"
     fi
-    if ! cmp -s "$libraries" .cache/programs/kopf/installed; then
-        rm -rf .cache/programs/kopf
-        "${pip[@]}" --python-version 3.11 --only-binary :all: --target .cache/programs/kopf --requirement "$libraries"
-        cp "$libraries" .cache/programs/kopf/installed
-    fi
+    for target in kopf:requirements docker-python:docker-requirements; do
+        libraries=testbed/programs/${target#*:}.txt target=.cache/programs/${target%:*}
+        cmp -s "$libraries" "$target/installed" && continue
+        rm -rf "$target"
+        "${pip[@]}" --python-version 3.11 --only-binary :all: --target "$target" --requirement "$libraries"
+        cp "$libraries" "$target/installed"
+    done
 }
 
 # Unpacks Debian's packages for another architecture into a directory, without adding that architecture to dpkg.

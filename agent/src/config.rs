@@ -26,6 +26,8 @@ pub struct Config {
     pub api_port: u16,
     /// Whether this node serves the cluster's registry, on port 5000.
     pub is_registry: bool,
+    /// Whether `/var/run/docker.sock` leads to its Engine API.
+    pub links_docker_socket: bool,
     /// Whether it serves Ingresses, at ports 80 and 443.
     pub is_ingress: bool,
     /// Where published ports answer. If absent, the cluster's default applies.
@@ -63,6 +65,7 @@ impl Default for Config {
             mesh_port: MESH_PORT,
             api_port: API_PORT,
             is_registry: true,
+            links_docker_socket: false,
             is_ingress: true,
             publish_addresses: None,
             checksum_offload: ChecksumOffload::Auto,
@@ -133,6 +136,11 @@ pub enum ConfigError {
 impl Config {
     pub fn socket(&self) -> PathBuf {
         self.run.join("agent.sock")
+    }
+
+    /// The socket of Docker's Engine API.
+    pub fn docker_socket(&self) -> PathBuf {
+        self.run.join("docker.sock")
     }
 
     /// Passes `limits_clients` on to the listeners of this process.

@@ -9,6 +9,7 @@ pub(crate) mod certificates;
 mod connect;
 mod conversion;
 mod discovery;
+pub(crate) mod docker_api;
 mod eviction;
 pub(crate) mod http;
 mod impersonation;

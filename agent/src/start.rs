@@ -39,10 +39,10 @@ use crate::node::worker;
 use crate::recovery::{order, rebuild};
 use crate::restart;
 use crate::server;
-use crate::server::ApiServer;
 use crate::server::http::{self, Answer};
 use crate::server::listen::{self, Handler};
 use crate::server::skein_api::Upload;
+use crate::server::{ApiServer, docker_api};
 use crate::store::{self, OpenMode};
 
 /// The agent cannot start.
@@ -143,6 +143,10 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     let state = State::default();
     let (requests, mut pending) = mpsc::channel::<SetupRequest>(1);
     listen::unix(&config.socket(), handler(config.clone(), state.clone(), requests))?;
+    listen::unix(&config.docker_socket(), docker_handler(state.clone()))?;
+    if let Err(error) = docker_api::socket::link(&config, config.links_docker_socket) {
+        warn!(%error, "cannot change /var/run/docker.sock");
+    }
     rebuild::finish(&config.data)?;
     let half_created = |identity: &Identity| identity::is_half_created(&config.data, identity);
     let identity = match Identity::load(&config.data)? {
@@ -227,6 +231,20 @@ fn handler(config: Config, state: State, requests: mpsc::Sender<SetupRequest>) -
                     .unwrap_or_else(|error| http::status(&error)),
             }
         })
+    })
+}
+
+fn docker_handler(state: State) -> Handler {
+    let sessions = Arc::<docker_api::Sessions>::default();
+    Arc::new(move |user, request| {
+        let server = match state.get() {
+            Phase::Member(server) => Ok(server),
+            Phase::Starting => Err(ApiError::Starting),
+            Phase::Unjoined => Err(ApiError::Unavailable(
+                "this machine is not in a cluster: run 'skein init' or 'skein join'".into(),
+            )),
+        };
+        Box::pin(docker_api::answer(server, sessions.clone(), user, request))
     })
 }
 

@@ -9,6 +9,7 @@ mod change;
 mod chaos;
 mod cluster;
 pub mod completion;
+mod compose;
 mod console;
 mod containers;
 mod cp;
@@ -47,6 +48,7 @@ mod resources;
 mod rollout;
 mod run;
 mod set;
+mod stack;
 mod taint;
 mod target;
 mod template;
@@ -180,6 +182,11 @@ enum Command {
     Auth(auth::Auth),
     /// Create and run a container from an image.
     Run(Box<run::Run>),
+    /// Run Docker Compose against this node.
+    Compose(compose::Compose),
+    /// Run a Compose file across the cluster.
+    #[command(subcommand)]
+    Stack(stack::Stack),
     /// Rename a container.
     Rename(containers::Rename),
     /// List containers.
@@ -335,6 +342,8 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Drain(drain) => drain.run(&client).await?,
         Command::Run(run) => return Ok(run.run(&client).await),
         Command::Rename(rename) => rename.run(&client).await?,
+        Command::Compose(compose) => compose.run(&client)?,
+        Command::Stack(stack) => stack.run(&client).await?,
         Command::Ps(ps) => ps.run(&client).await?,
         Command::Stop(stop) => stop.run(&client).await?,
         Command::Start(start) => return start.run(&client).await,

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use crate::labels;
 use crate::ports::OpenPorts;
+pub use leftovers::is_set;
 pub use volumes::VolumeRequest;
 
 /// What the translation needs to know besides the request.

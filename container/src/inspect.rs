@@ -67,6 +67,13 @@ pub fn volume(claim: &Value, bound: &Value) -> Value {
     })
 }
 
+/// The claims that a pod or a workload's template refers to.
+pub fn claims(object: &Value) -> impl Iterator<Item = &str> {
+    let pods = [object, &object["spec"]["template"], &object["spec"]["jobTemplate"]["spec"]["template"]];
+    let volumes = pods.into_iter().flat_map(|pod| items(&pod["spec"]["volumes"]));
+    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
 /// The pod's first container.
 pub fn container(pod: &Object, context: &Context<'_>) -> Value {
     let (spec, status) = (&pod.0["spec"]["containers"][0], &pod.0["status"]["containerStatuses"][0]);
@@ -80,7 +87,11 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
         "OOMKilled": ended["reason"] == "OOMKilled", "FinishedAt": ended["finishedAt"].as_str().unwrap_or(NEVER),
         "StartedAt": running["startedAt"].as_str().or(ended["startedAt"].as_str()).unwrap_or(NEVER),
     });
-    if let Some(health) = lifecycle::health(pod) {
+    if let Some(mut health) = lifecycle::health(pod) {
+        // Its last report says nothing about the present.
+        if word == "unknown" {
+            health.status = "unhealthy".into();
+        }
         state["Health"] = json!(health);
     }
     let (command, process) = (command(spec, context.image).concat(), Process::of(pod).unwrap_or_default());

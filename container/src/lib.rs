@@ -3,12 +3,17 @@
 //! The crate does no I/O. The agent supplies what it knows of the cluster, and stores the result.
 
 pub mod create;
+pub mod engine;
 pub mod events;
+pub mod filters;
+pub mod image;
 pub mod inspect;
 pub mod labels;
 pub mod lookup;
 pub mod mounts;
 pub mod network;
 pub mod ports;
+pub mod progress;
 pub mod size;
+pub mod stack;
 pub mod state;

@@ -51,6 +51,8 @@ mod diagnostics;
 mod disk;
 #[path = "cluster/distribution.rs"]
 mod distribution;
+#[path = "cluster/docker_api.rs"]
+mod docker_api;
 #[path = "cluster/doctor.rs"]
 mod doctor;
 #[path = "cluster/drain.rs"]
@@ -165,6 +167,8 @@ mod service_accounts;
 mod services;
 #[path = "cluster/shared.rs"]
 mod shared;
+#[path = "cluster/stacks.rs"]
+mod stacks;
 #[path = "cluster/stateful_and_daemon_sets.rs"]
 mod stateful_and_daemon_sets;
 #[path = "cluster/store_stream.rs"]

@@ -416,7 +416,12 @@ pub async fn read_frame<T: Fuzzed>(stream: &mut RecvStream) -> Result<T, FrameEr
 
 /// Reads length-prefixed bytes. Memory is allocated as bytes arrive, not according to the declared length.
 pub async fn read_bytes(stream: &mut RecvStream, limit: usize) -> Result<Vec<u8>, FrameError> {
-    let ended = |error: quinn::ReadExactError| FrameError::Ended(error.to_string());
+    let ended = |error| match error {
+        quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(why)) => {
+            FrameError::Ended(format!("connection lost: {why}"))
+        }
+        error => FrameError::Ended(error.to_string()),
+    };
     let mut length = [0u8; 4];
     stream.read_exact(&mut length).await.map_err(ended)?;
     let length = u32::from_be_bytes(length) as usize;

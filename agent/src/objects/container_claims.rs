@@ -50,7 +50,15 @@ pub fn name_in_use(name: &str) -> ApiError {
 pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, ApiError> {
     let (name, mut locks) = (names::shown(&pod.0), Locks::default());
     let is_rival = |other: &Object| names::shown(&other.0) == name && other.uid() != pod.uid();
-    if all(view, Pod::KIND, Some(namespace)).iter().any(|other| is_rival(other)) {
+    if let Some(other) = all(view, Pod::KIND, Some(namespace)).iter().find(|other| is_rival(other)) {
+        let nodes = [other, pod].map(|pod| Pod::of(pod).spec().node_name());
+        if !nodes.contains(&"") && nodes[0] != nodes[1] {
+            let message = format!(
+                "the name {name:?} is in use on node {}, and all nodes share names: choose another name, or in Compose another project name",
+                nodes[0]
+            );
+            return Err(ApiError::FieldConflict { message, causes: Vec::new() });
+        }
         return Err(name_in_use(name));
     }
     locks.add_name(pod, namespace);

@@ -248,7 +248,10 @@ fn title(object: Object) -> String {
     } else {
         format!("{}/", object.namespace())
     };
-    format!("{} {within}{}", object.kind().to_lowercase(), object.name())
+    match api::containers::is(&object, api::containers::CONTAINER) {
+        true => format!("container {within}{}", api::containers::names::shown(&object.0)),
+        false => format!("{} {within}{}", object.kind().to_lowercase(), object.name()),
+    }
 }
 
 fn invalid(object: &Object, field: &str, why: &str) -> ApiError {

@@ -1,11 +1,11 @@
 //! Routes and handlers of skein's own API under `/skein/v1`: cluster status, tokens, kubeconfig, images and
 //! exec. The bodies are defined in [`api::skein_v1`].
 
-mod build;
+pub(crate) mod build;
 pub(crate) mod containers;
 mod credentials;
 mod drills;
-mod images;
+pub(crate) mod images;
 pub(crate) mod machine_usage;
 pub(crate) mod maintenance;
 pub(crate) mod network;
@@ -68,7 +68,9 @@ pub async fn answer(
         (Method::POST, ["recovery-key"]) if user.local => maintenance::recovery_key(&server.keyring).await,
         (Method::POST, ["unlock"]) if user.local => maintenance::unlock(&server.keyring, request).await,
         // A build reads a directory of this node.
-        (Method::POST, ["build"]) if user.local => build::run(&server.builder, request).await,
+        (Method::POST, ["build"]) if user.local => {
+            build::start(&server.builder, read(request).await?, ()).await
+        }
         (Method::POST, ["build-plan"]) if user.local => build::plan(&query, request).await,
         (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan"])
         | (Method::POST, ["credentials"]) => Err(ApiError::BadRequest(
@@ -131,7 +133,7 @@ pub async fn answer(
             build::changes(&server.builder, namespace, name, query.get("container")).await
         }
         (Method::POST, ["containers", namespace, name, "commit"]) => {
-            build::commit(&server.builder, namespace, name, request).await
+            build::commit(&server.builder, namespace, name, read(request).await?).await
         }
         (Method::POST, ["containers", namespace, name, verb]) => {
             containers::answer(&server.access, namespace, name, verb, &query).await

@@ -86,6 +86,8 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     for log in ["access.log", "access.log.1"] {
         let _ = std::fs::remove_file(config.data.join(log));
     }
+    // A link that cannot be removed leads nowhere.
+    let _ = crate::server::docker_api::socket::link(config, false);
     remove(&config.run)?;
     Ok(())
 }

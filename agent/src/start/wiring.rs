@@ -218,6 +218,7 @@ fn serve_clients(
     listener: tokio::net::TcpListener,
 ) -> Result<(), RunError> {
     let ApiServer { cluster, images, passwords, lifecycle, audit, .. } = &**server;
+    spawn(server::docker_api::socket::remount(server.clone()));
     let (server, streams) = (server.clone(), server.clone());
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::answer(server.clone(), user, request)));

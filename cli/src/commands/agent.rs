@@ -35,6 +35,9 @@ pub struct Agent {
     /// Disable the built-in registry on this node, leaving TCP port 5000 free.
     #[arg(long)]
     no_registry: bool,
+    /// Make /var/run/docker.sock a link to skein's Docker API, so that clients need no DOCKER_HOST.
+    #[arg(long)]
+    docker_socket: bool,
     /// Disable the Ingress proxy on this node, leaving TCP ports 80 and 443 free.
     #[arg(long)]
     no_ingress: bool,
@@ -120,6 +123,7 @@ impl Agent {
             mesh_port: self.mesh_port,
             api_port: self.api_port,
             is_registry: !self.no_registry,
+            links_docker_socket: self.docker_socket,
             is_ingress: !self.no_ingress,
             publish_addresses: self.publish_addresses,
             checksum_offload: match self.vxlan_checksum_offload {

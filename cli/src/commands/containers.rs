@@ -3,7 +3,6 @@
 //! Each sends a request to the agent and waits for the result.
 
 mod commit;
-pub mod filters;
 mod inspect;
 mod list;
 pub mod ports;
@@ -142,7 +141,7 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Status
     {
         let name = names::shown(pod);
         return Err(CommandError::Conflict(format!(
-            "container {name} is on node {node}, which is not ready: remove the container with 'skein rm -f {name}'"
+            "container {name} is on node {node}, which is not ready: wait for the node, or remove the container with 'skein rm -f {name}'"
         )));
     }
     let mut watch = StatusWatch::of(client, &request(client, pod, verb).await?).await?;

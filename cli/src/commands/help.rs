@@ -18,11 +18,11 @@ const GROUPS: &[(&str, &str)] = &[
     ("Access commands", "user kubeconfig credential auth"),
     (
         "Workload commands",
-        "apply create get describe delete edit patch set label annotate scale rollout rebalance diff events top explain",
+        "apply create get describe delete edit patch set label annotate scale rollout rebalance diff events top explain stack",
     ),
     (
         "Container commands",
-        "run ps logs exec attach cp start stop restart kill pause unpause rename rm wait port inspect stats prune container volume",
+        "run ps logs exec attach cp start stop restart kill pause unpause rename rm wait port inspect stats prune container volume compose",
     ),
     (
         "Image commands",
@@ -41,6 +41,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("chaos kill", &["host2 --for 1m"]),
     ("chaos run", &["scenario.yaml --dry-run", "scenario.yaml --yes --directory report"]),
     ("chaos isolate", &["host2 --for 30s --yes"]),
+    ("stack deploy", &["-c compose.yaml shop", "-c compose.yaml --dry-run -o yaml shop"]),
     ("upgrade", &["skein_*.deb"]),
     ("kubeconfig", &["--merge", "--user jane --ttl 30d --default-namespace shop"]),
     ("credential revoke", &["3f9c2a7be01d4c56", "--user jane", "legacy"]),

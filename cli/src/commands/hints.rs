@@ -15,9 +15,7 @@ enum Hint {
 
 use Hint::{Instead, Kubectl, Workaround};
 
-const COMPOSE: Hint = Workaround(
-    "convert the Compose file to manifests with 'kompose convert', then run 'skein apply -f DIRECTORY'",
-);
+const COMPOSE: Hint = Instead("'skein compose up -d' runs a Compose file on this node");
 const NOMAD_JOB: Hint = Instead("write a Kubernetes Deployment or Job, then run 'skein apply -f FILE'");
 const SEARCH: Hint = Instead("search on the website of the registry, then run 'skein pull IMAGE'");
 const INIT: Hint = Instead("'skein init' creates a cluster with this machine as its first node");
@@ -44,7 +42,6 @@ const TABLE: &[(&str, Hint)] = &[
             "'skein commit NAME IMAGE', then 'skein save -o FILE IMAGE', exports a container as an image",
         ),
     ),
-    ("compose", COMPOSE),
     ("up", COMPOSE),
     ("down", Instead("'skein delete -f FILE' deletes what 'skein apply -f FILE' created")),
     ("container update", UNCHANGED),
@@ -101,11 +98,6 @@ const TABLE: &[(&str, Hint)] = &[
         Instead("'skein run -d IMAGE' starts a container, and 'skein apply -f FILE' creates a Deployment"),
     ),
     ("service", SERVICES),
-    ("stack ls", SERVICES),
-    ("stack services", SERVICES),
-    ("stack ps", Instead("'skein get pods -o wide' lists the pods and their nodes")),
-    ("stack rm", Instead("'skein delete -f FILE' deletes what 'skein apply -f FILE' created")),
-    ("stack", COMPOSE),
     ("node ps", Instead("'skein describe node NAME' lists the pods on a node")),
     ("node inspect", Instead("use 'skein describe node NAME'")),
     (

@@ -18,11 +18,13 @@ use serde_json::Value;
 use super::{CommandError, resources};
 use crate::client::{Client, ClientError, escape};
 use crate::output;
+pub use container::image::{HAVE_PODS, short_name};
+use container::image::{familiar, familiar_name};
 pub use inspect::{History, Inspect, described_by};
 pub use list::{Images, titled};
 pub use load::Load;
 pub use logins::{Login, Logout};
-pub use prune::{HAVE_PODS, Prune};
+pub use prune::Prune;
 pub use save::Save;
 pub use transfer::{Pull, Push};
 
@@ -68,7 +70,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
     if let Some(image) =
         images.clone().find(|image| name.len() >= 12 && text(image, "/spec/digest").starts_with(&id))
     {
-        return Ok(format!("{}@{}", familiar(text(image, "/spec/reference")).0, text(image, "/spec/digest")));
+        return Ok(container::image::pinned_name(image));
     }
     let reference = full(name)?;
     let wanted = reference.to_string();
@@ -106,32 +108,6 @@ fn missing(error: ClientError) -> CommandError {
 
 fn text<'a>(image: &'a Value, pointer: &str) -> &'a str {
     image.pointer(pointer).and_then(Value::as_str).unwrap_or("")
-}
-
-/// The repository and tag in familiar form: `docker.io/library/nginx:1` is `nginx` and `1`.
-fn familiar(reference: &str) -> (String, String) {
-    let short = reference.strip_prefix("docker.io/library/").or(reference.strip_prefix("docker.io/"));
-    let short = short.unwrap_or(reference);
-    let name = short.split_once('@').map_or(short, |(name, _)| name);
-    let last = name.rfind('/').map_or(0, |at| at + 1);
-    match name[last..].rfind(':') {
-        Some(at) => (name[..last + at].into(), name[last + at + 1..].into()),
-        None => (name.into(), "<none>".into()),
-    }
-}
-
-/// An image's name without the default registry prefix, for lists.
-pub fn short_name(name: &str) -> &str {
-    name.strip_prefix("docker.io/library/").or(name.strip_prefix("docker.io/")).unwrap_or(name)
-}
-
-/// The familiar repository and tag as one string.
-fn familiar_name(reference: &str) -> String {
-    let (repository, tag) = familiar(reference);
-    match reference.split_once('@') {
-        Some((_, digest)) if tag == "<none>" => format!("{repository}@{digest}"),
-        _ => format!("{repository}:{tag}"),
-    }
 }
 
 /// Aligns tab-separated columns.

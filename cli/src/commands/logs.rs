@@ -68,6 +68,9 @@ pub struct Logs {
     /// Prefix each line with a timestamp.
     #[arg(short = 't', long)]
     timestamps: bool,
+    /// Accepted for Docker compatibility: log lines have no further attributes.
+    #[arg(long, hide = true)]
+    details: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -20,13 +20,11 @@ use serde_json::{Value, json};
 use super::{CommandError, containers, exec, if_allowed, images, pods};
 use crate::client::{Client, escape};
 use crate::output;
+pub use container::progress::{NOTHING_RAN, Status, status_of};
 pub use container::state::is_lost;
 pub use flags::Flags;
 pub use placement::select_node;
-pub use status::{Status, StatusWatch, status_of};
-
-/// The exit code if no container ran.
-pub const NOTHING_RAN: u8 = 125;
+pub use status::StatusWatch;
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct Run {

@@ -12,11 +12,11 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::Value;
 
-use super::containers::filters::{Filters, has_label, is_named};
 use super::containers::{labels, names, outcome, show};
 use super::{CommandError, images, resources};
 use crate::client::{Client, ClientError};
 use crate::output;
+use container::filters::{Filters, has_label, is_named};
 
 const TABLE: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
 /// How often to poll for a claim's removal, and the interval.
@@ -164,13 +164,8 @@ impl Users {
                     .into_iter()
                     .flatten()
             {
-                let pods =
-                    [object, &object["spec"]["template"], &object["spec"]["jobTemplate"]["spec"]["template"]];
-                let volumes = pods.into_iter().filter_map(|pod| pod["spec"]["volumes"].as_array()).flatten();
                 let what = if super::pods::is_container(object) { "container" } else { kind.singular };
-                for claim in
-                    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
-                {
+                for claim in container::inspect::claims(object) {
                     users.entry(claim.into()).or_insert_with(|| format!("{what} {}", names::shown(object)));
                 }
             }
@@ -189,7 +184,7 @@ impl Users {
 }
 
 async fn listed(client: &Client, namespace: &str, filters: &[String]) -> Result<Vec<Value>, CommandError> {
-    let filters = Filters::parse(filters, &["name", "label", "dangling"])?;
+    let filters = Filters::parse(filters, &["name", "label", "dangling"]).map_err(CommandError::Usage)?;
     let mut all = client.get(&claims(namespace)?).await?["items"].as_array().cloned().unwrap_or_default();
     let users = Users::of(client, namespace).await?;
     all.retain(|claim| {

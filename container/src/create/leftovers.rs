@@ -124,7 +124,7 @@ pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
 }
 
 /// Whether a value differs from what clients send for a field that the user did not set.
-pub(crate) fn is_set(value: &Value) -> bool {
+pub fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(is) => *is,

@@ -87,15 +87,13 @@ impl Inner {
     ) -> Result<ExecSession, ExecError> {
         let pod = self.find(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
-        if !matches!(state.status, ContainerStatus::Running(_)) {
-            return Err(ExecError::NotRunning);
-        }
+        let ContainerStatus::Running(started) = state.status else { return Err(ExecError::NotRunning) };
         if pod.is_paused(name) {
             return Err(ExecError::Paused);
         }
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;
         let paths = pod.paths.container(name, state.attempt);
-        let tty = exec.tty;
+        let (tty, cwd) = (exec.tty, exec.cwd.clone());
         let (session, code) = shim.session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
         let process = paths.bundle.join(format!("exec-{session}.json"));
@@ -112,7 +110,11 @@ impl Inner {
                 return Err(ExecError::NotRunning);
             }
             Err(ShimError::Refused(Refusal::Runtime { code, message })) => {
-                return Err(ExecError::CannotRun { code: run_code(code, &message), message });
+                // libcontainer does not say which of its calls has failed.
+                let root = format!("/proc/{}/root", started.pid);
+                let failure = blocking(move || working_dir_failure(&root, &cwd?)).await;
+                let (code, message) = failure.map_or((run_code(code, &message), message), |why| (126, why));
+                return Err(ExecError::CannotRun { code, message });
             }
             Err(error) => return Err(error.into()),
         };
@@ -124,6 +126,13 @@ impl Inner {
         }
         Ok(ExecSession { stdin, stdout, stderr, terminal, end })
     }
+}
+
+fn working_dir_failure(root: &str, directory: &str) -> Option<String> {
+    let root = std::os::fd::OwnedFd::from(std::fs::File::open(root).ok()?);
+    let flags = nix::fcntl::OFlag::O_PATH | nix::fcntl::OFlag::O_DIRECTORY;
+    let error = images::open_in_root(&root, directory.as_ref(), flags).err()?;
+    Some(format!("cannot change to the working directory {directory}: {error}"))
 }
 
 impl ExecSession {

@@ -94,6 +94,32 @@ impl Runtime {
         .await
     }
 
+    /// Replaces the mount at `target` with the file that is now at `source`, if the container runs.
+    pub async fn remount(
+        &self,
+        uid: &PodUid,
+        name: &ContainerName,
+        source: PathBuf,
+        target: PathBuf,
+    ) -> io::Result<()> {
+        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
+        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        blocking(move || {
+            let _changing = pod.changing.blocking_lock();
+            let Ok((namespace, _)) = mount_namespace(&inner, &pod, &uid, &name) else { return Ok(()) };
+            // Connecting to a socket needs no writable mount.
+            let tree = detached(&source, true)?;
+            namespaces::on_own_thread(|| {
+                unshare(CloneFlags::CLONE_FS)?;
+                setns(namespace, CloneFlags::CLONE_NEWNS)?;
+                // Nothing can be mounted on a deleted file. After an interrupted attempt, there is no mount.
+                let _ = nix::mount::umount2(&target, nix::mount::MntFlags::MNT_DETACH);
+                sys::attach_mount(&tree, &target)
+            })
+        })
+        .await
+    }
+
     /// Opens the files of a container in any state. The image is the recorded one, not that of `spec`.
     pub async fn files(&self, uid: &PodUid, spec: ContainerSpec) -> Result<FileSystem, FileSystemError> {
         let pod = self.inner.find(uid).ok_or(FileSystemError::NoFiles)?;
@@ -115,15 +141,13 @@ impl Runtime {
     }
 }
 
-fn running(
+/// A running container's mount namespace, and the number of its attempt.
+fn mount_namespace(
     inner: &Inner,
     pod: &Pod,
     uid: &PodUid,
     name: &ContainerName,
-) -> Result<FileSystem, FileSystemError> {
-    if inner.is_frozen(uid) {
-        return Err(FileSystemError::Frozen);
-    }
+) -> Result<(File, u32), FileSystemError> {
     let state = pod.container(name).ok_or(FileSystemError::NotRunning)?;
     let ContainerStatus::Running(started) = state.status else { return Err(FileSystemError::NotRunning) };
     let namespace =
@@ -133,14 +157,26 @@ fn running(
     if !cgroups.contains(&inner.cgroups.container(uid, name)) {
         return Err(FileSystemError::NotRunning);
     }
+    Ok((namespace, state.attempt))
+}
+
+fn running(
+    inner: &Inner,
+    pod: &Pod,
+    uid: &PodUid,
+    name: &ContainerName,
+) -> Result<FileSystem, FileSystemError> {
+    if inner.is_frozen(uid) {
+        return Err(FileSystemError::Frozen);
+    }
+    let (namespace, attempt) = mount_namespace(inner, pod, uid, name)?;
     let root = namespaces::on_own_thread(|| {
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
         detached(Path::new("/"), false)
     });
     let root = root.map_err(at("open the container's root"))?;
-    let config =
-        files::read_json::<Spec>(&pod.paths.container(name, state.attempt).bundle.join("config.json"));
+    let config = files::read_json::<Spec>(&pod.paths.container(name, attempt).bundle.join("config.json"));
     let process = config.map_err(at("read the bundle"))?.and_then(|config| config.process().clone());
     let process = process.ok_or(FileSystemError::NotRunning)?;
     let (working_dir, user) = (process.cwd().clone(), (process.user().uid(), process.user().gid()));

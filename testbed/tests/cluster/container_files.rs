@@ -18,7 +18,9 @@ idle='trap exit TERM; sleep 1000 & wait'
 
 impl Shell<'_> {
     fn attempt(&self, line: &str) -> Result<String, String> {
-        let output = self.0.host(0).run(["sh", "-ec", &format!("{PRELUDE}{line}")]).unwrap();
+        // One line copies 200 MB twice through debug builds.
+        let command = self.0.host(0).command(["sh", "-ec", &format!("{PRELUDE}{line}")]);
+        let output = command.limit(std::time::Duration::from_secs(180)).run().unwrap();
         let text = output.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
         if output.success() { Ok(text) } else { Err(text) }
     }

@@ -140,7 +140,7 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
     reaches(world, "web", &in_front, "app");
 
     sh(world, 0, "skein rm -f web && skein stop app");
-    refused(world, 0, "skein network rm front", "in use by pod app");
+    refused(world, 0, "skein network rm front", "in use by container app");
     sh(world, 0, "skein network disconnect front app && skein network rm front && skein start app");
     reaches(world, "app", "db", "db");
     sh(world, 0, "skein rm -f app db");

@@ -54,6 +54,9 @@ pub fn a_renamed_container_frees_its_name(world: &World) {
         "old\nnew\n"
     );
     assert_eq!(sh(world, 2, "skein inspect -f '{{.Id}}' shop_old shop"), old + &new);
+    assert!(
+        world.fails(2, &["skein", "exec", "-w", "/none", "shop", "true"]).contains("working directory /none")
+    );
     sh(world, 2, "skein rm -f shop_old && skein exec shop true && skein rm -f shop");
 }
 

@@ -64,7 +64,7 @@ fn containers_know_those_of_their_network_and_no_others() {
     pods_are_in_the_network_of_their_namespace(world);
     lookups_go_on_without_the_agent(world);
     differences_are_named(world);
-    assert!(world.fails(0, &["skein", "network", "rm", "my_lab"]).contains("in use by pod lab"));
+    assert!(world.fails(0, &["skein", "network", "rm", "my_lab"]).contains("in use by container lab"));
     assert!(sh(world, 2, "skein network inspect my_lab").contains("172.20.0.34/24"));
     sh(world, 0, "skein rm -f lab");
     assert_eq!(sh(world, 0, "skein network prune -f"), "my_lab\n");

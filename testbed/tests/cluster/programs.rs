@@ -1,10 +1,14 @@
 //! Traefik, Prometheus and Patroni use the API from pods with their tokens, while the database's node is killed.
 //! `scripts/setup.sh programs` installs them.
 
+#[path = "programs/docker.rs"]
+mod docker;
 #[path = "programs/helm.rs"]
 mod helm;
 #[path = "programs/operators.rs"]
 mod operators;
+#[path = "programs/stack.rs"]
+mod stack;
 
 #[path = "programs/webhook.rs"]
 mod webhook;

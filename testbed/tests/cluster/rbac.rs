@@ -74,7 +74,8 @@ fn own_paths(namespace: &str) -> BTreeSet<String> {
                 |paths, part| {
                     let words: Vec<&str> = match part {
                         "namespace" => vec![namespace],
-                        "verb" => vec!["start", "stop", "restart", "kill"],
+                        "verb" => vec!["start", "stop", "restart", "kill", "pause", "unpause"],
+                        _ if part.starts_with("verb @ (") => part.split('"').skip(1).step_by(2).collect(),
                         _ if part.starts_with('"') => {
                             part.split(" | ").map(|word| word.trim_matches('"')).collect()
                         }
@@ -149,7 +150,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
                 "usage" | "changes" => is_get,
-                _ if path.contains("/deleted-pods/") => is_get,
+                _ if path.contains("/deleted-pods/") || path.contains("/container-events") => is_get,
+                "x" if path.contains("/containers/") => is_get,
                 _ => is_post && last != "commit",
             };
             match last {

@@ -56,6 +56,8 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         crate::container_requests::the_create_route_takes_dockers_request,
         crate::container_requests::rm_asks_on_a_terminal_before_it_reaches_other_nodes,
         crate::build_contexts::contexts_come_from_git_archives_and_names,
+        crate::docker_api::a_container_is_run_through_the_socket_of_its_node,
+        crate::docker_api::errors_have_dockers_form,
         builds::what_one_machine_builds_the_others_run_and_find_in_the_cache,
         builds::a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine,
         builds::a_commit_holds_what_its_container_changed_and_nothing_more,

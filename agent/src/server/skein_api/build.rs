@@ -28,7 +28,7 @@ use crate::server::pod_streams::{Place, node_of, place};
 /// Progress lines buffered for the client.
 const LINES: usize = 64;
 
-fn check_tag(tag: &String) -> Result<(), ApiError> {
+pub fn check_tag(tag: &String) -> Result<(), ApiError> {
     match named(tag).map_err(|error| ApiError::BadRequest(error.to_string()))?.digest() {
         Some(_) => Err(ApiError::BadRequest(format!(
             "{tag}: the name of a new image must be NAME:TAG, without a digest"
@@ -54,9 +54,8 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
     http::reply(200, &outcome(plan))
 }
 
-/// Streams JSON lines: the progress, then the image's ID or an error.
-pub async fn run(builder: &Arc<Builder>, request: hyper::Request<Incoming>) -> Reply {
-    let request = read(request).await?;
+/// Streams JSON lines: the progress, then the image's ID or an error. `context` is kept until the build has ended.
+pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl Send + 'static) -> Reply {
     // The build must see what other nodes have just pulled or built.
     builder.images.objects.view(Freshness::Linearizable).await?;
     let ((lines, body), builder) = (http::chunks(LINES), builder.clone());
@@ -64,6 +63,7 @@ pub async fn run(builder: &Arc<Builder>, request: hyper::Request<Incoming>) -> R
         let built = build::run(builder.clone(), request, lines.clone()).await;
         let end = json!(outcome(built.map(|id| ImageId { id: id.to_string() })));
         let _ = lines.send(format!("{end}\n").into()).await;
+        let _ = clock::blocking(move || drop(context)).await;
     });
     Ok(http::stream("application/x-ndjson", body.boxed()))
 }
@@ -76,14 +76,8 @@ pub async fn prune(builder: &Builder) -> Reply {
     http::reply(200, &PrunedCache { steps })
 }
 
-pub async fn commit(
-    builder: &Builder,
-    namespace: &str,
-    name: &str,
-    request: hyper::Request<Incoming>,
-) -> Reply {
+pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request: CommitRequest) -> Reply {
     let Builder { images, runtime, .. } = builder;
-    let mut request: CommitRequest = read(request).await?;
     request.tag.iter().try_for_each(check_tag)?;
     let container = Some(request.container.as_str()).filter(|name| !name.is_empty());
     let place = place(&images.objects, namespace, name, container).await?;

@@ -59,9 +59,9 @@ pub async fn answer(
         }
         (Method::GET, ["mirrors"]) => mirrors(name),
         (Method::GET, ["save"]) => save(images, query.get("names").unwrap_or("")).await,
-        (Method::POST, ["login"]) => login(&images.objects, passwords, name, request).await,
-        (Method::POST, ["pull"]) => pull(images, name, query.is_true("progress"), request).await,
-        (Method::POST, ["push"]) => push(images, name, request).await,
+        (Method::POST, ["login"]) => login(&images.objects, passwords, name, keys(request).await?).await,
+        (Method::POST, ["pull"]) => pull(images, name, query.is_true("progress"), keys(request).await?).await,
+        (Method::POST, ["push"]) => push(images, name, keys(request).await?).await,
         (Method::POST, ["tag"]) => tag(&images.objects, query.get("from").unwrap_or(""), name).await,
         _ => Err(ApiError::NoSuchPath),
     }
@@ -71,7 +71,7 @@ async fn newest(objects: &Objects) -> Result<View, ApiError> {
     objects.view(Freshness::Linearizable).await
 }
 
-async fn load(images: &Images, name: Option<String>, request: Request<Incoming>) -> Reply {
+pub async fn load(images: &Images, name: Option<String>, request: Request<Incoming>) -> Reply {
     if let Some(Err(error)) = name.as_deref().map(images::named) {
         return http::refuse(request, image_error(error)).await;
     }
@@ -131,16 +131,10 @@ fn mirrors(name: &str) -> Reply {
     http::reply(200, &Mirrors { mirrors })
 }
 
-async fn login(
-    objects: &Objects,
-    passwords: &Passwords,
-    registry: &str,
-    request: Request<Incoming>,
-) -> Reply {
+pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, keys: Vec<Key>) -> Reply {
     if let Some(why) = images::lacks_port(registry) {
         return Err(image_error(why));
     }
-    let keys = keys(request).await?;
     let needed = || ApiError::BadRequest("a user name and a password are required".into());
     let key = keys.first().ok_or_else(needed)?;
     let checked = match registry == OWN_REGISTRY {
@@ -158,19 +152,9 @@ async fn login(
 }
 
 /// Contacts the registry even if the cluster has an image of this name, because the tag may have moved.
-async fn pull(
-    images: &Arc<Images>,
-    reference: &str,
-    with_progress: bool,
-    request: Request<Incoming>,
-) -> Reply {
-    let pull_request = PullRequest {
-        reference: reference.into(),
-        keys: keys(request).await?,
-        refresh: true,
-        typed: true,
-        namespace: None,
-    };
+pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, keys: Vec<Key>) -> Reply {
+    let pull_request =
+        PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
     let known = images::find(&images.cluster.store.view(), reference);
     let pulling = {
         let (images, pull_request) = (images.clone(), pull_request.clone());
@@ -190,8 +174,7 @@ async fn pull(
     }))
 }
 
-async fn push(images: &Arc<Images>, name: &str, request: Request<Incoming>) -> Reply {
-    let keys = keys(request).await?;
+pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
     let mut found = images::meant(&newest(&images.objects).await?, name).map_err(image_error)?;
     if found.len() > 1 {
         let names: Vec<&str> = found.iter().map(|image| image.text("/spec/reference")).collect();
@@ -247,13 +230,13 @@ where
 }
 
 /// The record of an image, by name or ID.
-fn one(view: &View, name: &str) -> Result<Object, ApiError> {
+pub fn one(view: &View, name: &str) -> Result<Object, ApiError> {
     let mut found = images::meant(view, name).map_err(image_error)?;
     Ok(found.swap_remove(0))
 }
 
 /// Adds a name to an image.
-async fn tag(objects: &Objects, from: &str, name: &str) -> Reply {
+pub async fn tag(objects: &Objects, from: &str, name: &str) -> Reply {
     let name = images::named(name).map_err(image_error)?.to_string();
     let image = one(&newest(objects).await?, from)?;
     let image = images::copies::tag(&objects.store, &image, &name).await.map_err(image_error)?;
@@ -261,7 +244,7 @@ async fn tag(objects: &Objects, from: &str, name: &str) -> Reply {
 }
 
 /// The image's record, all its names, its manifest and its configuration.
-pub(super) async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDetails, ApiError> {
+pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDetails, ApiError> {
     let image = one(view, name)?;
     let digest = image.text("/spec/digest").to_string();
     let names: Vec<Value> =
@@ -278,7 +261,7 @@ pub(super) async fn details(images: &Images, view: &View, name: &str) -> Result<
 }
 
 /// An archive of images, by comma-separated names or IDs.
-async fn save(images: &Images, names: &str) -> Reply {
+pub async fn save(images: &Images, names: &str) -> Reply {
     let (view, mut saved) = (newest(&images.objects).await?, BTreeMap::<Digest, Vec<String>>::new());
     for name in names.split(',') {
         let found = images::meant(&view, name).map_err(image_error)?;
@@ -327,7 +310,7 @@ impl std::io::Write for ChunkWriter {
 
 /// Removes a name, or with `force` all names of the image whose id is given. The last name of a container's image is removed
 /// only with `force`, and the image then stays without a tag.
-async fn remove(objects: &Objects, name: &str, force: bool) -> Reply {
+pub async fn remove(objects: &Objects, name: &str, force: bool) -> Reply {
     let view = newest(objects).await?;
     let meant = images::meant(&view, name).map_err(image_error)?;
     let names: Vec<&str> = meant.iter().map(|image| image.text("/spec/reference")).collect();

@@ -3,7 +3,7 @@
 //!
 //! An unreachable node counts as a difference.
 
-pub mod endpoints;
+pub(crate) mod endpoints;
 
 use api::skein_v1::{NetworkCheck, NodeDifferences};
 use futures_util::future::join_all;

@@ -1,6 +1,8 @@
 //! Creates, inspects and renames Docker-style containers. The crate `container` translates; this supplies what it needs
 //! to know of the cluster, as far as the caller may see it, and stores the result.
 
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ use crate::objects::delete::DeleteOptions;
 use crate::objects::guards::all;
 use crate::objects::{Freshness, Target, WriteOptions, Written, container_claims};
 use crate::server::ApiServer;
+use crate::server::docker_api::socket::DOCKERS;
 use crate::server::path::Query;
 use crate::store::shared_object;
 
@@ -46,6 +49,8 @@ pub struct Options<'a> {
     /// The caller will attach to the output of the first run.
     pub attach: bool,
     pub reschedule: bool,
+    /// The request came through the Engine API's socket.
+    pub is_from_socket: bool,
 }
 
 impl Options<'_> {
@@ -60,6 +65,7 @@ impl Options<'_> {
             start: query.is_true("start"),
             attach: query.is_true("attach"),
             reschedule: query.is_true("reschedule"),
+            is_from_socket: false,
         }
     }
 }
@@ -85,7 +91,7 @@ impl Scope<'_> {
         self.caller.may(&Attributes::resource("get", "skein.dev", "images"))
     }
 
-    fn objects(&self, kind: &'static Kind) -> crate::objects::Objects {
+    pub fn objects(&self, kind: &'static Kind) -> crate::objects::Objects {
         self.server.objects.on_behalf_of(self.caller).managed_by(MANAGER, kind)
     }
 
@@ -137,10 +143,21 @@ impl Scope<'_> {
             reschedule: options.reschedule,
             container: &|word| self.container(view, word),
             network: &|word| self.network(view, word),
-            is_missing: &|path| is_here && !std::path::Path::new(path).exists(),
+            is_missing: &|path| is_here && !DOCKERS.contains(&path) && !Path::new(path).exists(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
         let mut new = create::translate(request, &context)?;
+        // A container that mounts Docker's socket gets skein's, unless a `skein` command finds another daemon there.
+        let has_daemon = || Path::new(DOCKERS[0]).metadata().is_ok_and(|file| file.file_type().is_socket());
+        let volumes = new.pod.0["spec"]["volumes"].as_array_mut().into_iter().flatten();
+        for path in volumes.filter_map(|volume| volume.pointer_mut("/hostPath/path")) {
+            if DOCKERS.iter().any(|docker| path == docker)
+                && is_here
+                && (options.is_from_socket || !has_daemon())
+            {
+                *path = json!(self.server.cluster.config.docker_socket());
+            }
+        }
         if (new.needs_new_nodes || !options.start) && view.version() < version::CONTAINERS {
             return Err("these options need every node to run this release: finish the upgrade ('skein cluster status')".into());
         }
@@ -200,7 +217,7 @@ impl Scope<'_> {
     }
 
     /// Creates a volume unless it exists. An existing one must not be on another node than the container.
-    async fn provide(&self, view: &View, volume: &VolumeRequest, node: &str) -> Result<(), ApiError> {
+    pub async fn provide(&self, view: &View, volume: &VolumeRequest, node: &str) -> Result<(), ApiError> {
         let (kind, name) = (PersistentVolumeClaim::KIND, &volume.name);
         let claim = names::of_object(name).map_err(ApiError::BadRequest)?;
         if stored(view, kind, self.namespace, &claim).is_some() {
@@ -228,7 +245,7 @@ impl Scope<'_> {
     }
 
     /// A claim in Docker's form, or null.
-    fn volume(&self, view: &View, name: &str) -> Value {
+    pub fn volume(&self, view: &View, name: &str) -> Value {
         let visible = |kind, namespace, name: &str| {
             stored(view, kind, namespace, name).filter(|_| self.may("get", kind, name))
         };
@@ -244,21 +261,25 @@ impl Scope<'_> {
         let target = Target { kind: Pod::KIND, namespace: self.namespace, name };
         let view = self.server.objects.view(Freshness::Linearizable).await?;
         let pod = stored(&view, Pod::KIND, self.namespace, name).ok_or_else(|| target.not_found())?;
+        Ok(self.describe(&view, &pod).await)
+    }
+
+    pub async fn describe(&self, view: &View, pod: &Object) -> Value {
         let lookup =
-            details(&self.server.images, &view, inspect::image_key(&pod, &pod.0["spec"]["containers"][0]));
+            details(&self.server.images, view, inspect::image_key(pod, &pod.0["spec"]["containers"][0]));
         let image = match self.may_see_images() {
             true => tokio::time::timeout(IMAGE_TIMEOUT, lookup).await.ok().and_then(Result::ok),
             false => None,
         };
         let context = inspect::Context {
             image: image.as_ref().map_or(&Value::Null, |image| &image.config["config"]),
-            volume: &|claim| self.volume(&view, claim),
+            volume: &|claim| self.volume(view, claim),
             network_id: &|name| {
-                stored(&view, Network::KIND, "", name).map_or(String::new(), |one| containers::id(&one.0))
+                stored(view, Network::KIND, "", name).map_or(String::new(), |one| containers::id(&one.0))
             },
             now: clock::wall(),
         };
-        Ok(inspect::container(&pod, &context))
+        inspect::container(pod, &context)
     }
 
     /// Changes the name by which commands and DNS find a container. Its pod keeps its name.

@@ -74,6 +74,11 @@ impl Kind {
         let (Kind::Directory(path) | Kind::Tar(path)) = self else { return Ok(()) };
         let mut write = || match self {
             Kind::Directory(_) => {
+                if path.is_file() {
+                    return Err(io::Error::other(
+                        "it is a file: name a directory, or use -o type=tar,dest=FILE",
+                    ));
+                }
                 std::fs::create_dir_all(path)?;
                 let into = Confinement::Local { directory: &File::open(path)?.into(), name: Path::new(".") };
                 let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());

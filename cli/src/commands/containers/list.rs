@@ -12,13 +12,13 @@ use container::state::{age, state};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::filters::{Filters, has_label, is_named};
 use super::inspect::image_of;
 use super::{SHORT, names, ports};
 use crate::client::Client;
 use crate::commands::run::select_node;
 use crate::commands::{CommandError, images, pods, resources};
 use crate::output;
+use container::filters::{Filters, has_label, is_named};
 
 const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
 
@@ -36,6 +36,9 @@ pub struct Ps {
     /// Show only the most recently created container.
     #[arg(short, long)]
     latest: bool,
+    /// Show only this many of the most recently created containers, in any state.
+    #[arg(long, value_name = "NUMBER")]
+    last: Option<usize>,
     /// Filter by name=, id=, status=, exited=, ancestor=, label=, volume=, network=, health= or node= (repeatable).
     #[arg(short, long)]
     filter: Vec<String>,
@@ -67,6 +70,12 @@ impl Ps {
             let node = node
                 .ok_or_else(|| CommandError::Usage("with a kubeconfig, --node needs a node's name".into()))?;
             pods.retain(|pod| pod["spec"]["nodeName"] == node);
+            if pods.is_empty()
+                && let Err(unknown @ CommandError::UnknownNode { .. }) =
+                    select_node(client, Some(&node)).await
+            {
+                return Err(unknown);
+            }
         }
         if self.size {
             output::warn(
@@ -81,7 +90,8 @@ impl Ps {
         let filters = Filters::parse(
             &self.filter,
             &["name", "id", "status", "exited", "ancestor", "label", "volume", "network", "health", "node"],
-        )?;
+        )
+        .map_err(CommandError::Usage)?;
         let mut known = BTreeMap::new();
         for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {
             for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
@@ -100,11 +110,15 @@ impl Ps {
         });
         let mut rows: Vec<Value> = rows.collect();
         let states_asked = self.filter.iter().any(|filter| filter.starts_with("status="));
-        if !self.all && !self.latest && !states_asked {
+        if !self.all && !self.latest && self.last.is_none() && !states_asked {
             rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
         }
-        if self.latest {
-            rows.truncate(1);
+        rows.truncate(if self.latest { 1 } else { self.last.unwrap_or(usize::MAX) });
+        if rows.is_empty() && self.namespace.parse::<usize>().is_ok() {
+            output::warn(&format!(
+                "-n selects the namespace {:?}: for the newest containers, use --last",
+                self.namespace
+            ));
         }
         if self.quiet {
             rows.iter().for_each(|row| println!("{}", row["ID"].as_str().unwrap_or("")));

@@ -5,12 +5,12 @@
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::filters::{Filters, has_label};
 use super::{delete, labels};
 use crate::client::Client;
 use crate::commands::run::{Status, status_of};
 use crate::commands::{CommandError, images, pods, resources, volume};
 use crate::output;
+use container::filters::{Filters, has_label};
 
 #[derive(Debug, Args)]
 pub struct Prune {
@@ -46,7 +46,7 @@ pub enum System {
 
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let filters = Filters::parse(&self.filter, &["label"])?;
+        let filters = Filters::parse(&self.filter, &["label"]).map_err(CommandError::Usage)?;
         if !self.force && !output::is_confirmed("This will remove all stopped containers, on all nodes.")? {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{AT_ONCE, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
 use crate::client::Client;
 use crate::commands::pods::is_container;
-use crate::commands::run::select_node;
+use crate::commands::run::{is_lost, select_node};
 use crate::commands::{CommandError, if_allowed, resources};
 use crate::output;
 
@@ -64,6 +64,12 @@ impl Rm {
 
     async fn remove(&self, client: &Client, pod: &Value) -> Result<(), CommandError> {
         let name = names::shown(pod);
+        let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
+        if is_lost(pod) && !self.force {
+            return Err(CommandError::Conflict(format!(
+                "container {name} is on node {node}, which is unreachable: wait for the node, or use 'skein rm -f {name}'"
+            )));
+        }
         if is_up(pod) && !self.force {
             let state = if lifecycle::is_paused(&Object(pod.clone())) { "paused" } else { "running" };
             return Err(CommandError::Conflict(format!(
@@ -71,8 +77,13 @@ impl Rm {
             )));
         }
         if is_up(pod) && is_container(pod) {
-            // Free the ports and volumes for the next container. An unresponsive node stops this one later.
-            let _ = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
+            // Free the ports and volumes for the next container.
+            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
+            if killed.is_err() || is_lost(pod) {
+                output::warn(&format!(
+                    "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"
+                ));
+            }
         }
         delete(client, pod, self.volumes).await
     }

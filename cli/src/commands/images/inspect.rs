@@ -6,12 +6,13 @@ use api::tables::bytes;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::list::{formatted, id, is_dangling};
-use super::{familiar, familiar_name, missing, text, transfer};
+use super::list::{formatted, id};
+use super::{missing, text};
 use crate::client::{Client, escape};
 use crate::commands::CommandError;
 use crate::commands::template::Template;
 use crate::output;
+use container::image::inspect as described;
 
 const HISTORY: &str = r"table {{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}";
 /// The length to which a step's command is truncated without `--no-trunc`.
@@ -72,31 +73,6 @@ impl Inspect {
     }
 }
 
-/// Converts the agent's response to Docker's format.
-fn described(ImageDetails { image, names, config, .. }: &ImageDetails) -> Value {
-    let tags: Vec<String> = names
-        .iter()
-        .filter(|name| !is_dangling(name))
-        .map(|name| familiar_name(text(name, "/spec/reference")))
-        .collect();
-    let digest =
-        |name: &Value| format!("{}@{}", familiar(text(name, "/spec/reference")).0, transfer::digest(name));
-    let digests: std::collections::BTreeSet<String> = names.iter().map(digest).collect();
-    json!({
-        "Id": image["spec"]["digest"], "RepoTags": tags, "RepoDigests": digests,
-        "Comment": last_comment(config), "Created": config["created"], "Author": config["author"].as_str().unwrap_or(""),
-        "Config": config["config"], "Architecture": config["architecture"], "Variant": config["variant"].as_str().unwrap_or(""), "Os": config["os"],
-        "Size": image["spec"]["size"], "RootFS": {"Type": "layers", "Layers": config["rootfs"]["diff_ids"]},
-        "Metadata": {"LastTagTime": image["metadata"]["creationTimestamp"]},
-        "Holders": image["status"]["holders"],
-    })
-}
-
-fn last_comment(config: &Value) -> &str {
-    let history = config["history"].as_array();
-    history.and_then(|steps| steps.last()?["comment"].as_str()).unwrap_or("")
-}
-
 impl History {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let response = fetch(client, &self.image).await?;
@@ -112,18 +88,9 @@ impl History {
 
 /// The image's build steps, newest first, each with the size of its layer.
 fn steps(response: &ImageDetails, now: jiff::Timestamp, no_trunc: bool) -> Vec<Value> {
-    let layers = response.manifest["layers"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut sizes = layers.iter().map(|layer| layer["size"].as_i64().unwrap_or(0));
-    let history = response.config["history"].as_array().cloned().unwrap_or_default();
-    // Some builders record no history for their layers.
-    let unlisted =
-        layers.len().saturating_sub(history.iter().filter(|step| step["empty_layer"] != true).count());
-    let unlisted = std::iter::repeat_n(Value::Null, unlisted);
-    let mut rows: Vec<Value> = history
+    let mut rows: Vec<Value> = container::image::steps(response)
         .into_iter()
-        .chain(unlisted)
-        .map(|step| {
-            let size = if step["empty_layer"] == true { 0 } else { sizes.next().unwrap_or(0) };
+        .map(|(step, size)| {
             let command = step["created_by"].as_str().unwrap_or("").replace(['\t', '\n'], " ");
             let created = step["created"].as_str();
             json!({

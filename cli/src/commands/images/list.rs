@@ -4,6 +4,7 @@ use api::duration::age;
 use api::reference::Reference;
 use api::tables::bytes;
 use clap::Args;
+use container::image::{is_dangling, is_like};
 use serde_json::{Value, json};
 
 use super::{aligned, familiar, text, transfer};
@@ -170,31 +171,10 @@ impl Filter {
     }
 }
 
-/// Whether it has a digest only, and no tag.
-pub fn is_dangling(image: &Value) -> bool {
-    familiar(text(image, "/spec/reference")).1 == "<none>"
-}
-
 fn is_called(image: &Value, name: &str) -> bool {
     let id = text(image, "/spec/digest").trim_start_matches("sha256:");
     let full = Reference::parse(name).is_ok_and(|name| name.to_string() == text(image, "/spec/reference"));
     full || (name.len() >= 4 && id.starts_with(name.trim_start_matches("sha256:")))
-}
-
-/// Glob matching in which `*` and `?` do not match `/`.
-fn is_like(pattern: &str, text: &str) -> bool {
-    let mut rest = pattern.chars();
-    match rest.next() {
-        None => text.is_empty(),
-        Some('*') => {
-            let rest = rest.as_str();
-            let ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-            ends.take_while(|at| !text[..*at].contains('/')).any(|at| is_like(rest, &text[at..]))
-        }
-        Some(wanted) => text.chars().next().is_some_and(|c| {
-            (c == wanted || (wanted == '?' && c != '/')) && is_like(rest.as_str(), &text[c.len_utf8()..])
-        }),
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use api::skein_v1::{
 };
 use api::tables::bytes;
 use clap::Args;
+pub use container::image::registry_digest as digest;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;
@@ -103,12 +104,6 @@ pub fn warn_about_platform(client: &Client, image: &Value) {
             api::ARCHITECTURE
         ));
     }
-}
-
-/// The digest that registries use for the image: that of its index, if it has one.
-pub fn digest(image: &Value) -> &str {
-    let index = text(image, "/spec/index");
-    if index.is_empty() { text(image, "/spec/digest") } else { index }
 }
 
 impl Push {

@@ -4,12 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use api::Object;
-use api::containers::{ATTACHED, REMOVE, STOPPED, is, lifecycle, run};
+use api::containers::{ATTACHED, REMOVE, is, lifecycle};
+use container::progress::{Status, cannot_run, is_current, status_of};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{NOTHING_RAN, is_lost};
+use super::is_lost;
 use crate::client::{Client, ClientError, Lines, across_restart, escape, start};
 use crate::commands::{CommandError, containers, exec, resources};
 use crate::output;
@@ -20,20 +21,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Attempts to reattach to a container's output.
 const ATTACH_ATTEMPTS: usize = 300;
-
-/// A container's status.
-pub enum Status {
-    Waiting,
-    /// It has never run, and will not until a user starts it.
-    Created,
-    /// It cannot start, for this reason.
-    Blocked(String),
-    Running,
-    /// It exited with this code, and will restart.
-    Restarting(u8),
-    Ended(u8),
-    Removed,
-}
 
 /// Watches a pod with one container.
 pub struct StatusWatch<'a> {
@@ -86,20 +73,9 @@ impl<'a> StatusWatch<'a> {
         Ok(status_of(&self.pod.0))
     }
 
-    /// Whether the status belongs to the most recently requested run, or a later one.
-    fn is_current(&self) -> bool {
-        self.pod.int("/status/containerStatuses/0/restartCount") >= i64::from(run(&self.pod))
-    }
-
     /// The exit code and the reason, if its command cannot be run.
     pub fn cannot_run(&self) -> Option<(u8, String)> {
-        let status = &self.pod.0["status"]["containerStatuses"][0];
-        let state =
-            if status["state"]["waiting"]["reason"] == "CrashLoopBackOff" { "lastState" } else { "state" };
-        let end =
-            status[state].get("terminated").filter(|end| end["startedAt"].is_null() && self.is_current())?;
-        let code = code(end).filter(|code| matches!(code, 126 | 127)).unwrap_or(NOTHING_RAN);
-        Some((code, end["message"].as_str()?.into()))
+        cannot_run(&self.pod)
     }
 
     /// Waits until the node has prepared a container that is not to start yet.
@@ -134,7 +110,7 @@ impl<'a> StatusWatch<'a> {
                 Status::Removed => "the container was removed".into(),
                 Status::Created => "the container was stopped before it started".into(),
                 Status::Waiting => continue,
-                _ if !self.is_current() => continue,
+                _ if !is_current(&self.pod) => continue,
                 _ if let Some((_, why)) = self.cannot_run() => why,
                 _ => return Ok(()),
             };
@@ -226,43 +202,5 @@ fn forward_signals(client: &Client, pod: &Value) {
                 let _ = containers::request(&client, &pod, &format!("kill?signal={word}")).await;
             }
         });
-    }
-}
-
-fn code(end: &Value) -> Option<u8> {
-    end["exitCode"].as_i64().map(|code| u8::try_from(code).unwrap_or(255))
-}
-
-fn condition<'a>(pod: &'a Value, reason: &str) -> Option<&'a Value> {
-    pod["status"]["conditions"].as_array()?.iter().find(|condition| condition["reason"] == reason)
-}
-
-/// A state that resolves without intervention counts as waiting.
-pub fn status_of(pod: &Value) -> Status {
-    let status = &pod["status"]["containerStatuses"][0];
-    let (state, waiting) = (&status["state"], &status["state"]["waiting"]);
-    let is_held = pod["metadata"]["annotations"][STOPPED].is_string();
-    let blocked = |message: &Value, or: &str| {
-        Status::Blocked(message.as_str().filter(|message| !message.is_empty()).unwrap_or(or).into())
-    };
-    match waiting["reason"].as_str().unwrap_or("") {
-        _ if is_lost(pod) => Status::Blocked(format!(
-            "node {} is unreachable: the request takes effect when the node is back; 'skein rm -f' forces the container's removal",
-            pod["spec"]["nodeName"].as_str().unwrap_or("")
-        )),
-        _ if state["running"].is_object() => Status::Running,
-        _ if let Some(code) = code(&state["terminated"]) => Status::Ended(code),
-        _ if let Some(found) = condition(pod, "Unschedulable") => {
-            blocked(&found["message"], "no node can run the container")
-        }
-        _ if pod["status"]["phase"] == "Failed" => {
-            blocked(&pod["status"]["message"], "the node rejected the container")
-        }
-        "CrashLoopBackOff" => {
-            code(&status["lastState"]["terminated"]).map_or(Status::Waiting, Status::Restarting)
-        }
-        "" | "ContainerCreating" if is_held && status["containerID"].is_null() => Status::Created,
-        "" | "ContainerCreating" | "PodInitializing" => Status::Waiting,
-        reason => blocked(&waiting["message"], reason),
     }
 }

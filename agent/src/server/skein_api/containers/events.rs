@@ -140,8 +140,10 @@ pub fn answer(events: &ContainerEvents, namespace: Option<&str>, query: &Query) 
     };
     let filter = Filter::parse(query.all("filter")).map_err(ApiError::BadRequest)?;
     let namespace = namespace.map(String::from);
-    let mut reader =
-        events.read(Selection { namespace, filter, since: time("since")?, until: time("until")? });
+    Ok(stream(events.read(Selection { namespace, filter, since: time("since")?, until: time("until")? })))
+}
+
+pub fn stream(mut reader: Reader) -> http::Answer {
     let (sender, body) = http::chunks(16);
     clock::spawn(async move {
         let sending = async {
@@ -154,5 +156,5 @@ pub fn answer(events: &ContainerEvents, namespace: Option<&str>, query: &Query) 
             () = sender.closed() => {}
         }
     });
-    Ok(http::stream("application/json", body.boxed()))
+    http::stream("application/json", body.boxed())
 }

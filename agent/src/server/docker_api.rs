@@ -1,0 +1,305 @@
+//! Docker's Engine API, on a socket for root. It shows this node's containers in the namespace `default`.
+//!
+//! This file routes requests and defines errors. The handlers use the same code as skein's own API.
+
+mod archive;
+mod build;
+mod containers;
+mod exec;
+mod images;
+mod lifecycle;
+mod networks;
+pub(crate) mod socket;
+mod streams;
+mod system;
+mod volumes;
+
+use std::sync::Arc;
+
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::{Object, typed};
+use container::filters::Filters;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+use hyper::{Method, Request};
+use raft_store::View;
+use serde_json::{Value, json};
+
+use super::audit::Entry;
+use super::http::{self, Answer};
+use super::path::{Query, unescape};
+use super::skein_api::new_containers::Scope;
+use super::{ApiServer, User};
+use crate::access::{Attributes, Caller};
+use crate::objects::{Freshness, Objects, Target, guards};
+
+const NAMESPACE: &str = "default";
+/// The minor API versions that are accepted. All get the responses of the newest.
+const VERSIONS: std::ops::RangeInclusive<u32> = 24..=44;
+const VERSION: &str = "1.44";
+/// The first path segments of Docker's features that skein lacks.
+const ABSENT: [&str; 10] = [
+    "swarm",
+    "nodes",
+    "services",
+    "tasks",
+    "secrets",
+    "configs",
+    "plugins",
+    "distribution",
+    "session",
+    "grpc",
+];
+
+/// An error, as a status code and a message.
+#[derive(Debug)]
+struct Failure(u16, String);
+type Outcome<T = Answer> = Result<T, Failure>;
+
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Failure {
+        match error {
+            ApiError::Conflict { why, .. } => Failure(409, why),
+            ApiError::Invalid { .. } => invalid(error.to_string()),
+            error => Failure(error.code_and_reason().0, error.to_string()),
+        }
+    }
+}
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure(400, message.into())
+}
+
+fn unsupported(what: &str) -> Failure {
+    Failure(501, format!("skein does not support {what}: see docs/compose.md"))
+}
+
+fn ok(body: &Value) -> Outcome {
+    Ok(http::json(200, body))
+}
+
+fn empty(code: u16) -> Outcome {
+    Ok(http::plain(code, ""))
+}
+
+/// What outlives a request.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    terminals: streams::Terminals,
+    execs: exec::Execs,
+}
+
+/// One request, without its body.
+#[derive(Clone)]
+struct Call {
+    server: Arc<ApiServer>,
+    sessions: Arc<Sessions>,
+    caller: Arc<Caller>,
+    query: Arc<Query>,
+}
+
+impl Call {
+    fn node(&self) -> &str {
+        self.server.cluster.name()
+    }
+
+    fn scope(&self) -> Scope<'_> {
+        Scope { server: &self.server, caller: &self.caller, namespace: NAMESPACE }
+    }
+
+    fn objects(&self, kind: &'static Kind) -> Objects {
+        self.scope().objects(kind)
+    }
+
+    /// Without a quorum, reads show this node's last state, so that a proxy keeps its routes.
+    async fn view(&self) -> Outcome<View> {
+        match self.server.objects.view(Freshness::Linearizable).await {
+            Err(_) => Ok(self.server.objects.view(Freshness::Any).await?),
+            newest => Ok(newest?),
+        }
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.query.get(name).filter(|text| !text.is_empty())
+    }
+
+    fn is_set(&self, name: &str) -> bool {
+        self.text(name)
+            .is_some_and(|text| !matches!(text.to_lowercase().as_str(), "0" | "no" | "false" | "none"))
+    }
+
+    /// A parameter in JSON, or null.
+    fn document(&self, name: &str) -> Outcome<Value> {
+        let parsed = self.text(name).map(serde_json::from_str).transpose();
+        parsed
+            .map(Option::unwrap_or_default)
+            .map_err(|error| invalid(format!("invalid parameter {name}: {error}")))
+    }
+
+    fn filters(&self, known: &[&str]) -> Outcome<Filters> {
+        Filters::of_request(&self.document("filters")?, known).map_err(invalid)
+    }
+
+    /// A parameter in Unix seconds, with an optional fraction. Zero is none.
+    fn time(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
+        let parse = |text| {
+            container::filters::time(text, crate::clock::wall())
+                .ok_or_else(|| invalid(format!("invalid {name} {text:?}: use Unix seconds")))
+        };
+        Ok(self.text(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
+    }
+
+    /// This node's containers.
+    fn containers(&self, view: &View) -> Vec<Arc<Object>> {
+        let mut pods = guards::all(view, typed::Pod::KIND, Some(NAMESPACE));
+        pods.retain(|pod| {
+            api::containers::is(pod, api::containers::CONTAINER) && pod.text("/spec/nodeName") == self.node()
+        });
+        pods
+    }
+
+    async fn container(&self, word: &str) -> Outcome<Object> {
+        let pods = self.containers(&self.view().await?);
+        let found = container::lookup::find(pods.iter().map(|pod| &pod.0), word).map_err(invalid)?;
+        found.map(|pod| Object(pod.clone())).ok_or_else(|| Failure(404, format!("No such container: {word}")))
+    }
+}
+
+fn target<'a>(kind: &'static Kind, object: &'a Object) -> Target<'a> {
+    Target { kind, namespace: object.namespace(), name: object.name() }
+}
+
+/// A JSON body. An empty one is an empty object.
+async fn body(request: Request<Incoming>) -> Outcome<Value> {
+    let bytes = http::body(request).await?;
+    match serde_json::from_slice(if bytes.is_empty() { b"{}" } else { &bytes }) {
+        Ok(fields @ Value::Object(_)) => Ok(fields),
+        Ok(_) => Err(invalid("the request body must be a JSON object")),
+        Err(error) => Err(invalid(format!("invalid JSON: {error}"))),
+    }
+}
+
+/// Answers one request. Without a server, the error says why there is none.
+pub(crate) async fn answer(
+    server: Result<Arc<ApiServer>, ApiError>,
+    sessions: Arc<Sessions>,
+    user: Option<User>,
+    request: Request<Incoming>,
+) -> Answer {
+    let outcome = match (user, server) {
+        (None, _) => Err(Failure(403, "only root may use this socket".into())),
+        (_, Err(error)) => Err(error.into()),
+        (Some(user), Ok(server)) => {
+            let (mut entry, path) = (Entry::begin(&server.audit, &request), request.uri().path().to_string());
+            if !matches!(*request.method(), Method::GET | Method::HEAD) || path.ends_with("/archive") {
+                entry.describe(&Attributes::url(&request.method().as_str().to_lowercase(), &path));
+            }
+            entry.user = Some(user.clone());
+            let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
+            let call =
+                Call { server, sessions, caller, query: Arc::new(Query::parse(request.uri().query())) };
+            let outcome = Box::pin(route(&call, &path, request)).await;
+            entry.code =
+                Some(outcome.as_ref().map_or_else(|failure| failure.0, |answer| answer.status().as_u16()));
+            outcome
+        }
+    };
+    let mut answer =
+        outcome.unwrap_or_else(|Failure(code, message)| http::json(code, &json!({"message": message})));
+    for (name, value) in [("api-version", VERSION), ("ostype", "linux"), ("docker-experimental", "false")] {
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    answer
+}
+
+/// The segments of a path after its version.
+fn segments(path: &str) -> Outcome<Vec<String>> {
+    let mut parts: Vec<String> = path.split('/').filter(|part| !part.is_empty()).map(unescape).collect();
+    let Some(version) =
+        parts.first().and_then(|first| first.strip_prefix('v')).filter(|rest| rest.contains('.'))
+    else {
+        return Ok(parts);
+    };
+    match version.strip_prefix("1.").and_then(|minor| minor.parse().ok()) {
+        Some(minor) if VERSIONS.contains(&minor) => Ok(parts.split_off(1)),
+        Some(minor) if minor < *VERSIONS.start() => Err(invalid(format!(
+            "client version {version} is too old. Minimum supported API version is 1.{}",
+            VERSIONS.start()
+        ))),
+        _ => Err(invalid(format!(
+            "client version {version} is too new. Maximum supported API version is {VERSION}"
+        ))),
+    }
+}
+
+async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
+    let (parts, method) = (segments(path)?, request.method().clone());
+    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    match (method.as_str(), parts.as_slice()) {
+        ("GET" | "HEAD", ["_ping"]) => Ok(system::ping()),
+        ("GET", ["version"]) => ok(&system::version()),
+        ("GET", ["info"]) => system::info(call).await,
+        ("GET", ["events"]) => system::events(call),
+        ("GET", ["system", "df"]) => system::disk_usage(call).await,
+        ("POST", ["auth"]) => images::login(call, body(request).await?).await,
+        ("POST", ["build"]) => build::run(call, request).await,
+        ("POST", ["build", "prune"]) => build::prune(call).await,
+        ("POST", ["commit"]) => build::commit(call, body(request).await?).await,
+        ("GET", ["containers", "json"]) => ok(&json!(containers::list(call).await?)),
+        ("POST", ["containers", "create"]) => lifecycle::create(call, body(request).await?).await,
+        ("POST", ["containers", "prune"]) => lifecycle::prune(call).await,
+        (method, ["containers", word, verb @ ..]) => {
+            route_container(call, method, &call.container(word).await?, verb, request).await
+        }
+        ("POST", ["exec", id, "start"]) => exec::start(call, id, request).await,
+        ("POST", ["exec", id, "resize"]) => streams::resize(call, id),
+        ("GET", ["exec", id, "json"]) => exec::inspect(call, id),
+        (method, ["images", rest @ ..]) => images::route(call, method, rest, request).await,
+        (method, ["networks", rest @ ..]) => networks::route(call, method, rest, request).await,
+        (method, ["volumes", rest @ ..]) => volumes::route(call, method, rest, request).await,
+        (_, [first, ..]) if ABSENT.contains(first) => Err(unsupported(&format!("/{first}"))),
+        _ => Err(no_route()),
+    }
+}
+
+fn no_route() -> Failure {
+    Failure(404, "page not found".into())
+}
+
+async fn route_container(
+    call: &Call,
+    method: &str,
+    pod: &Object,
+    verb: &[&str],
+    request: Request<Incoming>,
+) -> Outcome {
+    match (method, verb) {
+        ("GET", ["json"]) => ok(&containers::inspect(call, &call.server.cluster.store.view(), pod).await),
+        ("GET", ["top"]) => containers::top(call, pod).await,
+        ("GET", ["stats"]) => containers::stats(call, pod),
+        ("GET", ["changes"]) => build::changes(call, pod).await,
+        ("GET", ["logs"]) => streams::logs(call, pod).await,
+        ("POST", ["attach"]) => streams::attach(call, pod, request),
+        ("POST", ["resize"]) => streams::resize(call, &api::containers::id(&pod.0)),
+        ("POST", ["exec"]) => exec::create(call, pod, body(request).await?),
+        ("GET" | "HEAD", ["archive"]) => archive::read(call, pod, method == "GET").await,
+        ("PUT", ["archive"]) => archive::write(call, pod, request).await,
+        ("POST", ["wait"]) => lifecycle::wait(call, pod),
+        ("POST", ["rename"]) => {
+            call.scope().rename(pod.name(), call.text("name").unwrap_or("")).await?;
+            empty(204)
+        }
+        ("POST", [verb @ ("start" | "stop" | "restart" | "kill" | "pause" | "unpause")]) => {
+            lifecycle::act(call, pod, verb).await
+        }
+        ("DELETE", []) if call.is_set("link") => Err(unsupported("removing links")),
+        ("DELETE", []) => {
+            lifecycle::remove(call, pod, call.is_set("force"), call.is_set("v")).await.and(empty(204))
+        }
+        (_, [verb @ ("update" | "export" | "checkpoints"), ..]) => {
+            Err(unsupported(&format!("'{verb}' of a container")))
+        }
+        _ => Err(no_route()),
+    }
+}

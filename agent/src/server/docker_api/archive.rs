@@ -1,0 +1,97 @@
+//! Copies files from and to a container as tar archives.
+
+use api::Object;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http_body_util::BodyExt;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::header::HeaderValue;
+use nix::libc::{S_IFDIR, S_IFLNK, S_IFMT, S_ISGID, S_ISUID, S_ISVTX};
+use serde_json::json;
+
+use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid};
+use crate::clock;
+use crate::mesh::wire::{ExecFrame, FileAction, FileStat};
+use crate::server::http;
+use crate::server::pod_streams::files;
+use crate::server::pod_streams::sessions::Session;
+
+fn path(call: &Call) -> Outcome<String> {
+    let path = call.text("path").ok_or_else(|| invalid("the parameter path is missing"))?;
+    Ok(format!("/{}", path.trim_start_matches('/')))
+}
+
+async fn begin(call: &Call, pod: &Object, path: &str, action: FileAction) -> Outcome<(Session, FileStat)> {
+    let mut session = files::begin(&call.server.access, NAMESPACE, pod.name(), None, path, action).await?;
+    match session.output.recv().await {
+        Some(ExecFrame::Stat(Some(stat))) => Ok((session, stat)),
+        Some(ExecFrame::Failed(why)) => Err(invalid(why)),
+        _ => Err(Failure(404, format!("the container has no file {path}"))),
+    }
+}
+
+/// The mode as Go's `fs.FileMode`.
+fn go_mode(mode: u32) -> u32 {
+    let kind = mode & S_IFMT;
+    let bits = [
+        (kind == S_IFDIR, 31),
+        (kind == S_IFLNK, 27),
+        (mode & S_ISUID != 0, 23),
+        (mode & S_ISGID != 0, 22),
+        (mode & S_ISVTX != 0, 20),
+    ];
+    bits.into_iter().fold(mode & 0o777, |mode, (is_set, bit)| mode | u32::from(is_set) << bit)
+}
+
+pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outcome {
+    let path = path(call)?;
+    let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
+    let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
+    let (mut session, stat) = begin(call, pod, &path, action).await?;
+    let (sender, body) = http::chunks(4);
+    clock::spawn(async move {
+        let sending = async {
+            while let Some(frame) = session.output.recv().await {
+                let _ = match frame {
+                    ExecFrame::Stdout(bytes) => sender.send(bytes.into()).await,
+                    // An archive that merely ends would pass for complete. An invalid header does not.
+                    ExecFrame::Failed(why) => sender.send(format!("{why:!<700}").into()).await,
+                    _ => return,
+                };
+            }
+        };
+        tokio::select! {
+            () = sending => {}
+            () = sender.closed() => {}
+        }
+    });
+    let modified = jiff::Timestamp::new(stat.modified.0, stat.modified.1 as i32).unwrap_or_default();
+    let stat = json!({
+        "name": name, "size": stat.size, "mode": go_mode(stat.mode), "mtime": modified.to_string(),
+        "linkTarget": stat.link_target.unwrap_or_default(),
+    });
+    let mut answer = http::stream("application/x-tar", body.boxed());
+    if let Ok(value) = HeaderValue::try_from(STANDARD.encode(stat.to_string())) {
+        answer.headers_mut().insert("x-docker-container-path-stat", value);
+    }
+    Ok(answer)
+}
+
+pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>) -> Outcome {
+    let action = FileAction::Write { keeps_owners: !call.is_set("copyUIDGID"), allows_tmpfs: true };
+    let (Session { input, mut output }, _) = begin(call, pod, &path(call)?, action).await?;
+    let mut body = request.into_body();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| invalid(format!("the upload was interrupted: {error}")))?;
+        if input.send(ExecFrame::Stdin(frame.into_data().unwrap_or_default().into())).await.is_err() {
+            break;
+        }
+    }
+    let _ = input.send(ExecFrame::StdinEnd).await;
+    match output.recv().await {
+        Some(ExecFrame::Exit(_)) => empty(200),
+        Some(ExecFrame::Failed(why)) => Err(invalid(why)),
+        _ => Err(Failure(500, "the copy was interrupted".into())),
+    }
+}

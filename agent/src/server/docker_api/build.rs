@@ -1,0 +1,159 @@
+//! Docker's classic builder protocol, served by skein's builder; and `commit` and `diff`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use ::images::build::{LineError, Recipe};
+use api::Object;
+use api::skein_v1::{BuildOptions, BuildRequest, CommitRequest};
+use container::image;
+use hyper::Request;
+use hyper::body::Incoming;
+use serde_json::{Value, json};
+
+use super::{Call, Failure, NAMESPACE, Outcome, images, invalid, ok, unsupported};
+use crate::clock;
+use crate::node::images::find;
+use crate::node::images::pulls::PullRequest;
+use crate::server::http;
+use crate::server::skein_api::{Upload, build as own, receive};
+
+/// The size limit of a Dockerfile or `.dockerignore`.
+const FILE_MAX: u64 = 500 << 10;
+/// Parameters that have no effect.
+const IGNORED: [&str; 13] = [
+    "cachefrom",
+    "cgroupparent",
+    "cpuperiod",
+    "cpuquota",
+    "cpusetcpus",
+    "cpusetmems",
+    "cpushares",
+    "memory",
+    "memswap",
+    "outputs",
+    "shmsize",
+    "squash",
+    "ulimits",
+];
+
+fn map(document: &Value) -> BTreeMap<String, String> {
+    let pairs = document.as_object().into_iter().flatten();
+    pairs.filter_map(|(name, value)| Some((name.clone(), value.as_str()?.into()))).collect()
+}
+
+/// A file of the context. Its symbolic links must not lead outside.
+fn text(context: &Path, name: &str) -> io::Result<String> {
+    let path = context.join(name).canonicalize()?;
+    if !path.starts_with(context.canonicalize()?) || !path.is_file() || path.metadata()?.len() > FILE_MAX {
+        return Err(io::Error::other("it must be a file of at most 500 KiB inside the build context"));
+    }
+    std::fs::read_to_string(path)
+}
+
+/// Unpacks the request's body. The directory is removed with the result.
+async fn context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::TempDir> {
+    let uploads = call.server.cluster.config.data.join("uploads");
+    let upload = Upload(uploads.join(clock::uuid()));
+    receive(&upload.0, request).await?;
+    let unpacked = clock::blocking(move || {
+        let directory = tempfile::tempdir_in(uploads)?;
+        match ::images::build::unpack_context(File::open(&upload.0)?, directory.path())? {
+            true => Ok(directory),
+            false => Err(io::Error::other("it is not a tar archive")),
+        }
+    });
+    unpacked
+        .await
+        .unwrap_or_else(|error| Err(io::Error::other(error)))
+        .map_err(|error| invalid(format!("invalid build context: {error}")))
+}
+
+pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
+    if call.text("version") == Some("2") {
+        return Err(invalid("skein does not support BuildKit's protocol: set DOCKER_BUILDKIT=0"));
+    }
+    if call.text("remote").is_some() {
+        return Err(unsupported("URLs as build contexts here; 'skein build URL' does"));
+    }
+    images::check_platform(call)?;
+    let keys = images::keys(&images::header(&request, "x-registry-config"));
+    let (directory, name) = (context(call, request).await?, call.text("dockerfile").unwrap_or("Dockerfile"));
+    let options = BuildOptions {
+        dockerfile: text(directory.path(), name)
+            .map_err(|error| invalid(format!("cannot read {name}: {error}")))?,
+        ignore: text(directory.path(), ".dockerignore").unwrap_or_default(),
+        context: directory.path().to_string_lossy().into(),
+        args: map(&call.document("buildargs")?),
+        labels: map(&call.document("labels")?),
+        target: call.text("target").map(String::from),
+        no_cache: call.is_set("nocache"),
+        ..BuildOptions::default()
+    };
+    let tags: Vec<String> = call.query.all("t").filter(|tag| !tag.is_empty()).map(String::from).collect();
+    tags.iter().try_for_each(own::check_tag)?;
+    let recipe =
+        Recipe::of(&options).map_err(|LineError { line, why }| invalid(format!("{name}:{line}: {why}")))?;
+    for (reference, _) in recipe.images {
+        if call.is_set("pull") || find(&call.view().await?, &reference).is_none() {
+            let request =
+                PullRequest { reference, keys: keys.clone(), refresh: true, typed: true, namespace: None };
+            call.server.images.pull(&request).await.map_err(|error| Failure(500, error.to_string()))?;
+        }
+    }
+    let hosts = call.query.all("extrahosts").filter_map(|entry| entry.split_once(['=', ':']));
+    let hosts = hosts.map(|(name, address)| (name.into(), address.into())).collect();
+    let network =
+        call.text("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge")).map(String::from);
+    let ignored = IGNORED
+        .into_iter()
+        .filter(|name| call.is_set(name) && !matches!(call.text(name), Some("null" | "[]" | "-1")));
+    let mut warnings: Vec<Value> = ignored
+        .map(|name| json!({"stream": format!("Warning: {name} is not supported and has no effect\n")}))
+        .collect();
+    let (is_quiet, name) = (call.is_set("q"), name.to_string());
+    let progress = own::start(
+        &call.server.builder,
+        BuildRequest { options, tags: tags.clone(), network, hosts },
+        directory,
+    )
+    .await?;
+    Ok(images::translated(progress, move |line| {
+        let messages = image::build_messages(&line, &name, &tags, is_quiet);
+        std::mem::take(&mut warnings).into_iter().filter(|_| !is_quiet).chain(messages).collect()
+    }))
+}
+
+pub(super) async fn prune(call: &Call) -> Outcome {
+    call.filters(&[])?;
+    own::prune(&call.server.builder).await?;
+    ok(&json!({"CachesDeleted": [], "SpaceReclaimed": 0}))
+}
+
+pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
+    if container::create::is_set(&config) {
+        return Err(invalid("a configuration in the body is not supported: use the parameter changes"));
+    }
+    let pod = call.container(call.text("container").unwrap_or("")).await?;
+    let request = CommitRequest {
+        container: String::new(),
+        tag: call.text("repo").map(|name| images::with_tag(call, name)),
+        author: call.text("author").map(String::from),
+        message: call.text("comment").unwrap_or("").into(),
+        changes: call.query.all("changes").flat_map(str::lines).map(String::from).collect(),
+        pause: call.text("pause").is_none() || call.is_set("pause"),
+    };
+    let image =
+        images::document(own::commit(&call.server.builder, NAMESPACE, pod.name(), request).await).await?;
+    Ok(http::json(201, &json!({"Id": image["id"]})))
+}
+
+pub(super) async fn changes(call: &Call, pod: &Object) -> Outcome {
+    let found = Object(
+        images::document(own::changes(&call.server.builder, NAMESPACE, pod.name(), None).await).await?,
+    );
+    let lines = found.list("/changes").iter().filter_map(|line| line.as_str()?.split_once(' '));
+    ok(&lines.map(|(kind, path)| json!({"Path": path, "Kind": "CAD".find(kind)})).collect())
+}

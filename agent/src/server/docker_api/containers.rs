@@ -1,0 +1,102 @@
+//! Describes containers: lists, details, processes and resource usage.
+
+use std::time::Duration;
+
+use api::Object;
+use api::containers::{self, names};
+use container::{engine, state};
+use http_body_util::BodyExt;
+use raft_store::View;
+use runtime::Runtime;
+use runtime::ids::{ContainerName, PodUid};
+use serde_json::{Value, json};
+
+use super::{Call, Failure, Outcome, invalid, ok, system};
+use crate::clock;
+use crate::server::http;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn inspect(call: &Call, view: &View, pod: &Object) -> Value {
+    engine::details(call.scope().describe(view, pod).await)
+}
+
+/// The newest first.
+pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
+    let (mut pods, mut all) = (call.containers(view), Vec::new());
+    pods.sort_by(|a, b| b.text("/metadata/creationTimestamp").cmp(a.text("/metadata/creationTimestamp")));
+    for pod in pods {
+        let (_, status) = state::state(&pod, &pod.0["status"]["containerStatuses"][0], clock::wall());
+        let details = inspect(call, view, &pod).await;
+        all.push((engine::summary(&details, &status), details));
+    }
+    all
+}
+
+pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
+    let filters = call.filters(&engine::FILTERS)?;
+    let limit = call.text("limit").and_then(|text| text.parse().ok()).filter(|limit| *limit > 0);
+    let is_all = call.is_set("all") || limit.is_some() || filters.has("status");
+    let all = summaries(call, &call.view().await?).await.into_iter();
+    let shown = all.filter(|(row, details)| {
+        (is_all || !matches!(row["State"].as_str(), Some("exited" | "created")))
+            && filters.hold(|field, wanted| engine::matches(details, field, wanted))
+    });
+    Ok(shown.map(|(row, _)| row).take(limit.unwrap_or(usize::MAX)).collect())
+}
+
+async fn usage(runtime: &Runtime, pod: &Object) -> runtime::Usage {
+    match (PodUid::new(pod.uid()), ContainerName::new(pod.text("/spec/containers/0/name"))) {
+        (Ok(uid), Ok(name)) => runtime.usage(&uid, &name).await,
+        _ => runtime::Usage::default(),
+    }
+}
+
+pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
+    if let Some(arguments) = call.text("ps_args").filter(|text| *text != "-ef") {
+        return Err(invalid(format!("options of ps are not supported: omit {arguments:?}")));
+    }
+    let processes = usage(&call.server.access.runtime, pod).await.processes;
+    if processes.is_empty() {
+        return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
+    }
+    let rows = processes.into_iter().map(|one| {
+        let time = format!(
+            "{:02}:{:02}:{:02}",
+            one.cpu_seconds / 3600,
+            one.cpu_seconds / 60 % 60,
+            one.cpu_seconds % 60
+        );
+        [one.uid.to_string(), one.pid.to_string(), one.parent.to_string(), time, one.command]
+    });
+    ok(&json!({"Titles": ["UID", "PID", "PPID", "TIME", "CMD"], "Processes": rows.collect::<Vec<_>>()}))
+}
+
+/// CPU, memory and the number of processes. A single sample takes a second, so that it has a predecessor.
+pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
+    let is_stream = call.text("stream").is_none() || call.is_set("stream");
+    let mut skipped = usize::from(!is_stream && !call.is_set("one-shot"));
+    let ((sender, body), call, pod) = (http::chunks(1), call.clone(), pod.clone());
+    clock::spawn(async move {
+        let ((cpus, memory), mut last) =
+            (system::capacity(), json!({"read": "0001-01-01T00:00:00Z", "cpu_stats": {}}));
+        while call.containers(&call.server.cluster.store.view()).iter().any(|now| now.uid() == pod.uid()) {
+            let (used, now) = (usage(&call.server.access.runtime, &pod).await, clock::wall());
+            // Clients use only its difference between samples.
+            let elapsed = (now.as_nanosecond() as u64).wrapping_mul(cpus);
+            last = json!({
+                "id": containers::id(&pod.0), "name": format!("/{}", names::shown(&pod.0)), "read": now.to_string(), "preread": last["read"],
+                "cpu_stats": {"cpu_usage": {"total_usage": used.cpu_ns}, "system_cpu_usage": elapsed, "online_cpus": cpus},
+                "precpu_stats": last["cpu_stats"], "pids_stats": {"current": used.processes.len()},
+                "memory_stats": {"usage": used.memory_bytes, "limit": used.memory_limit_bytes.unwrap_or(memory), "stats": {}},
+            });
+            if std::mem::take(&mut skipped) == 0
+                && (sender.send(format!("{last}\n").into()).await.is_err() || !is_stream)
+            {
+                return;
+            }
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    });
+    Ok(http::stream("application/json", body.boxed()))
+}

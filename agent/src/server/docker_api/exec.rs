@@ -1,0 +1,176 @@
+//! Docker's `exec`: a client creates a command, starts it, and then asks for its exit code.
+//!
+//! The commands are kept in memory, so they do not survive the agent.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+
+use api::{Object, containers};
+use hyper::Request;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::streams::{self, Streams};
+use super::{Call, Failure, NAMESPACE, Outcome, body, empty, invalid, lifecycle, ok};
+use crate::clock;
+use crate::mesh::wire::{ExecFrame, SessionMode};
+use crate::server::http;
+use crate::server::pod_streams::{place, sessions};
+
+/// The number of commands that are remembered while they do not run.
+const REMEMBERED: usize = 1024;
+/// The exit code of a command that was killed because its client disconnected.
+const KILLED: i32 = 137;
+const CANNOT_RUN: i32 = 126;
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Config {
+    cmd: Option<Vec<String>>,
+    env: Option<Vec<String>>,
+    user: Option<String>,
+    working_dir: Option<String>,
+    attach_stdin: bool,
+    attach_stdout: bool,
+    attach_stderr: bool,
+    tty: bool,
+    privileged: bool,
+    /// Height and width.
+    console_size: Option<(u16, u16)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Created,
+    Running,
+    /// Nothing observes a detached command.
+    Detached,
+    Exited(i32),
+}
+
+#[derive(Clone)]
+struct Exec {
+    id: String,
+    container: String,
+    config: Config,
+    state: State,
+}
+
+#[derive(Default)]
+pub(super) struct Execs(Mutex<VecDeque<Exec>>);
+
+impl Execs {
+    /// Returns the command as it was before.
+    fn change(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let exec = all
+            .iter_mut()
+            .find(|exec| exec.id == id)
+            .ok_or_else(|| Failure(404, format!("No such exec instance: {id}")))?;
+        let before = exec.clone();
+        exec.state = change(exec.state);
+        Ok(before)
+    }
+}
+
+fn check_running(pod: &Object) -> Outcome<()> {
+    let problem = match lifecycle::is_up(pod) {
+        true if containers::lifecycle::is_paused(pod) => "is paused: unpause it first",
+        true => return Ok(()),
+        false => "is not running",
+    };
+    Err(Failure(409, format!("container {} {problem}", containers::id(&pod.0))))
+}
+
+pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
+    let config: Config =
+        serde_json::from_value(request).map_err(|error| invalid(format!("invalid exec request: {error}")))?;
+    if config.cmd.as_ref().is_none_or(Vec::is_empty) {
+        return Err(invalid("the request names no command"));
+    }
+    if config.privileged && pod.0["spec"]["containers"][0]["securityContext"]["privileged"] != true {
+        return Err(invalid(
+            "exec --privileged is not supported: a command has the privileges of its container",
+        ));
+    }
+    check_running(pod)?;
+    let id = containers::anonymous_name(clock::random_u64);
+    let mut all = call.sessions.execs.0.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(oldest) =
+        all.iter().position(|exec| exec.state != State::Running).filter(|_| all.len() >= REMEMBERED)
+    {
+        all.remove(oldest);
+    }
+    all.push_back(Exec { id: id.clone(), container: containers::id(&pod.0), config, state: State::Created });
+    Ok(http::json(201, &json!({"Id": id})))
+}
+
+pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>) -> Outcome {
+    let (upgrade, execs, access) =
+        (streams::upgrade(&mut request), &call.sessions.execs, &call.server.access);
+    let options = body(request).await?;
+    let pod = call.container(&execs.change(id, |state| state)?.container).await?;
+    check_running(&pod)?;
+    let place = place(&access.objects, NAMESPACE, pod.name(), None).await?;
+    let Exec { config, state, .. } =
+        execs.change(id, |state| if state == State::Created { State::Running } else { state })?;
+    if state != State::Created {
+        return Err(Failure(409, format!("exec {id} has already been started")));
+    }
+    let (args, stdin, tty) =
+        (config.cmd.unwrap_or_default(), config.attach_stdin && upgrade.is_some(), config.tty);
+    let pairs = config.env.iter().flatten().filter_map(|line| line.split_once('='));
+    let env = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+    let [cwd, user] = [config.working_dir, config.user].map(|text| text.filter(|text| !text.is_empty()));
+    let is_detached = options["Detach"] == true;
+    let mode = if is_detached {
+        SessionMode::ExecDetached { args, env, cwd, user }
+    } else {
+        SessionMode::ExecWith { args, stdin, tty, env, cwd, user }
+    };
+    if is_detached {
+        let why = match sessions::begin(access, place, mode).await {
+            Ok(mut session) => match session.output.recv().await {
+                Some(ExecFrame::Stderr(why)) => String::from_utf8_lossy(&why).trim_end().to_string(),
+                _ => return execs.change(id, |_| State::Detached).and(empty(200)),
+            },
+            Err(error) => error.to_string(),
+        };
+        execs.change(id, |_| State::Exited(CANNOT_RUN))?;
+        return Err(invalid(why));
+    }
+    let terminal = call.sessions.terminals.open(id);
+    terminal.send_replace(config.console_size.map(|(height, width)| (width, height)));
+    let streams = Streams {
+        stdin,
+        stdout: config.attach_stdout,
+        stderr: config.attach_stderr,
+        tty: options["Tty"].as_bool().unwrap_or(tty),
+    };
+    let ((answer, mut client), call, id) = (streams::connect(upgrade, streams), call.clone(), id.to_string());
+    clock::spawn(async move {
+        // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
+        let code = match sessions::begin(&call.server.access, place, mode).await {
+            Ok(session) => client.relay(session, &terminal).await,
+            Err(error) => {
+                client.fail(error.to_string()).await;
+                Some(CANNOT_RUN)
+            }
+        };
+        // Before the connection ends, because the client then asks for the code.
+        let _ = call.sessions.execs.change(&id, |_| State::Exited(code.unwrap_or(KILLED)));
+    });
+    Ok(answer)
+}
+
+pub(super) fn inspect(call: &Call, id: &str) -> Outcome {
+    let Exec { container, config, state, .. } = call.sessions.execs.change(id, |state| state)?;
+    let command = config.cmd.unwrap_or_default();
+    ok(&json!({
+        "ID": id, "ContainerID": container, "Running": state == State::Running, "Pid": 0,
+        "ExitCode": if let State::Exited(code) = state { Some(code) } else { None },
+        "OpenStdin": config.attach_stdin, "OpenStdout": config.attach_stdout, "OpenStderr": config.attach_stderr,
+        "ProcessConfig": {"tty": config.tty, "entrypoint": command.first(), "arguments": command.get(1..), "user": config.user},
+    }))
+}

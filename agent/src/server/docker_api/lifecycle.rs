@@ -1,0 +1,251 @@
+//! Creates, starts, stops and removes containers. As in Docker, each request returns when it has taken effect.
+
+use api::Object;
+use api::containers::lifecycle::{is_paused, is_prepared};
+use api::containers::{self, ATTACHED, REMOVE, names};
+use api::errors::ApiError;
+use api::typed::Pod;
+use container::events::Filter;
+use container::progress::{Status, cannot_run, is_current, status_of};
+use container::{filters, labels};
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+
+use super::{Call, Failure, NAMESPACE, Outcome, empty, images, invalid, ok, target, volumes};
+use crate::clock;
+use crate::node::images::find;
+use crate::objects::container_requests::{Action, signal, submit};
+use crate::objects::delete::DeleteOptions;
+use crate::objects::{Freshness, WriteOptions};
+use crate::server::http;
+use crate::server::skein_api::containers::events::Selection;
+use crate::server::skein_api::containers::send;
+use crate::server::skein_api::new_containers::Options;
+use crate::store::shared_object;
+
+/// Stands for a timeout of -1.
+const FOREVER: u64 = 365 * 24 * 3600;
+
+/// Waits until `decide` has a result for this version of the pod or a later one. `None` if the pod is removed first.
+pub(super) async fn until<T>(
+    call: &Call,
+    pod: &Object,
+    decide: impl Fn(&Object, Status) -> Option<T>,
+) -> Outcome<Option<T>> {
+    let (key, objects) = (target(Pod::KIND, pod).key(), &call.server.objects);
+    let mut changes = objects.store.subscribe().key(key.clone());
+    objects
+        .view(Freshness::AtLeast(pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0)))
+        .await?;
+    loop {
+        let now =
+            changes.view().get(key.as_bytes()).and_then(shared_object).filter(|now| now.uid() == pod.uid());
+        let Some(now) = now else { return Ok(None) };
+        if let Some(result) = decide(&now, status_of(&now.0)) {
+            return Ok(Some(result));
+        }
+        changes.changed().await.map_err(|_| Failure(503, "the agent is stopping".into()))?;
+    }
+}
+
+pub(super) fn is_up(pod: &Object) -> bool {
+    matches!(status_of(&pod.0), Status::Running | Status::Restarting(_))
+}
+
+pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
+    if let Some(name) = request["Image"].as_str().filter(|name| !name.is_empty()) {
+        let view = call.view().await?;
+        // A pod cannot name its image by ID.
+        if find(&view, name).is_none() {
+            request["Image"] = json!(container::image::pinned_name(&images::one(&view, name)?.0));
+        }
+    }
+    let (name, platform, node) = (call.text("name"), call.text("platform"), Some(call.node()));
+    let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
+    let written = call.scope().create(request, &options).await?;
+    let pod = &written.object;
+    let prepared = until(call, pod, |now, status| match status {
+        Status::Blocked(why) => Some(Err(why)),
+        Status::Created if !is_prepared(now) => None,
+        _ => Some(Ok(())),
+    });
+    if let Some(Err(why)) = prepared.await? {
+        remove(call, pod, true, true).await?;
+        return Err(Failure(500, why));
+    }
+    let warnings = [written.warnings.clone(), std::mem::take(&mut call.caller.notes().warnings)].concat();
+    Ok(http::json(201, &json!({"Id": containers::id(&pod.0), "Warnings": warnings})))
+}
+
+async fn request(call: &Call, pod: &Object, action: Action) -> Outcome<Object> {
+    Ok(submit(&call.server.objects, target(Pod::KIND, pod), Some(pod.uid()), action).await?)
+}
+
+pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
+    let seconds = call
+        .text("t")
+        .map(|text| text.parse::<i64>().map_err(|_| invalid(format!("invalid timeout {text:?}"))));
+    let seconds = seconds.transpose()?.map(|seconds| u64::try_from(seconds).unwrap_or(FOREVER));
+    match (verb, call.text("signal").map(signal).transpose()?) {
+        ("start", _) if is_up(pod) && containers::stopped(pod).is_none() && !is_paused(pod) => {
+            return empty(304);
+        }
+        ("stop", _) if matches!(status_of(&pod.0), Status::Ended(_) | Status::Created) => return empty(304),
+        ("kill", _) if !is_up(pod) => {
+            return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
+        }
+        ("kill", None | Some(nix::libc::SIGKILL)) => stop(call, pod, Action::Kill).await?,
+        ("kill", Some(signal)) => send(&call.server.access, NAMESPACE, pod.name(), signal).await?,
+        (_, Some(_)) => {
+            return Err(invalid(format!(
+                "{verb} --signal is not supported: use kill, or create the container with --stop-signal"
+            )));
+        }
+        ("start", _) => {
+            let attached = call.sessions.terminals.has(&containers::id(&pod.0));
+            start(call, pod, Action::Start { attached }).await?;
+        }
+        ("restart", _) => start(call, pod, Action::Restart { seconds }).await?,
+        ("stop", _) => stop(call, pod, Action::Stop { seconds }).await?,
+        _ => {
+            let wanted = verb == "pause";
+            let pod = request(call, pod, if wanted { Action::Pause } else { Action::Unpause }).await?;
+            until(call, &pod, |now, _| (is_paused(now) == wanted || !is_up(now)).then_some(())).await?;
+        }
+    }
+    empty(204)
+}
+
+/// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
+async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
+    let pod = request(call, pod, action).await?;
+    let started = until(call, &pod, |now, status| match status {
+        Status::Blocked(why) => Some(Err(Failure(500, why))),
+        Status::Created => Some(Err(Failure(409, "the container was stopped before it started".into()))),
+        Status::Waiting => None,
+        _ if !is_current(now) => None,
+        // Docker's CLI derives its exit code from these words.
+        _ => Some(cannot_run(now).map_or(Ok(()), |(code, why)| match code {
+            127 => Err(invalid(format!("executable file not found: {why}"))),
+            126 => Err(invalid(format!("permission denied: {why}"))),
+            _ => Err(Failure(500, why)),
+        })),
+    });
+    let Some(Err(failure)) = started.await? else { return Ok(()) };
+    // The reason matters more than a failed cleanup.
+    if containers::is(&pod, REMOVE) {
+        let _ = remove(call, &pod, true, true).await;
+    } else {
+        let _ = request(call, &pod, Action::Stop { seconds: Some(0) }).await;
+    }
+    Err(failure)
+}
+
+async fn stop(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
+    until(call, &request(call, pod, action).await?, |now, _| (!is_up(now)).then_some(())).await.map(drop)
+}
+
+/// Ends a client's hold on a container's output. Its node then removes a container with `AutoRemove`.
+pub(super) async fn release(call: &Call, pod: &Object) {
+    let detach = |old: &Object| {
+        let mut new = old.clone();
+        new.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(ATTACHED));
+        if old.uid() == pod.uid() { Ok(new) } else { Err(target(Pod::KIND, pod).not_found()) }
+    };
+    // It may have been removed.
+    let _ = call.objects(Pod::KIND).change(target(Pod::KIND, pod), WriteOptions::default(), detach).await;
+}
+
+pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes: bool) -> Outcome<()> {
+    match (is_up(pod), force) {
+        (true, false) => {
+            let name = names::shown(&pod.0);
+            return Err(Failure(
+                409,
+                format!(
+                    "cannot remove container {name:?} while it is running: stop it, or force the removal"
+                ),
+            ));
+        }
+        (true, true) => match stop(call, pod, Action::Kill).await {
+            Err(Failure(404, _)) => {}
+            stopped => stopped?,
+        },
+        _ => {}
+    }
+    let options = DeleteOptions {
+        grace_period_seconds: Some(0),
+        uid: Some(pod.uid().into()),
+        ..DeleteOptions::default()
+    };
+    match call.objects(Pod::KIND).delete(target(Pod::KIND, pod), &options).await {
+        Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    for name in containers::anonymous_claims(pod).filter(|_| with_volumes || containers::is(pod, REMOVE)) {
+        match volumes::remove(call, name).await {
+            Ok(()) | Err(Failure(404 | 409, _)) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn prune(call: &Call) -> Outcome {
+    let (wanted, mut removed) = (call.filters(&filters::OF_PRUNE)?, Vec::new());
+    for pod in call.containers(&call.view().await?) {
+        let is_over = matches!(status_of(&pod.0), Status::Ended(_) | Status::Created);
+        if is_over && wanted.allow_pruning(&labels::of(&pod.0), &pod.0, clock::wall()) {
+            remove(call, &pod, false, false).await?;
+            removed.push(containers::id(&pod.0));
+        }
+    }
+    ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": 0}))
+}
+
+/// Sends the headers at once: clients wait for them before they start the container.
+pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
+    let condition = call.text("condition").unwrap_or("not-running").to_string();
+    if !matches!(condition.as_str(), "not-running" | "next-exit" | "removed") {
+        return Err(invalid(format!(
+            "invalid condition {condition:?}: use not-running, next-exit or removed"
+        )));
+    }
+    // Events miss no exit, even if the pod is deleted or restarted at once.
+    let filter =
+        Filter::parse([format!("container={}", containers::id(&pod.0)).as_str()]).map_err(invalid)?;
+    let mut events = call.server.events.read(Selection { namespace: None, filter, since: None, until: None });
+    let now =
+        call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
+    let now = now.filter(|now| now.uid() == pod.uid());
+    let (mut code, is_idle) = match status_of(&now.as_deref().unwrap_or(pod).0) {
+        Status::Ended(code) => (code.into(), true),
+        status => (0_i64, matches!(status, Status::Created | Status::Blocked(_))),
+    };
+    let is_over = now.is_none() || (is_idle && condition == "not-running");
+    let (sender, body) = http::chunks(1);
+    clock::spawn(async move {
+        let ended = async {
+            while let Some(event) = events.next().await {
+                code = event
+                    .attributes
+                    .get("exitCode")
+                    .filter(|_| event.action == "die")
+                    .and_then(|code| code.parse().ok())
+                    .unwrap_or(code);
+                if event.action == "destroy" || (event.action == "die" && condition != "removed") {
+                    return Value::Null;
+                }
+            }
+            json!({"Message": "the agent has lost track of the container: wait again"})
+        };
+        let error = tokio::select! {
+            biased;
+            () = std::future::ready(()), if is_over => Value::Null,
+            error = ended => error,
+            () = sender.closed() => return,
+        };
+        let _ = sender.send(format!("{}\n", json!({"StatusCode": code, "Error": error})).into()).await;
+    });
+    Ok(http::stream("application/json", body.boxed()))
+}

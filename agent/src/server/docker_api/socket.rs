@@ -1,0 +1,73 @@
+//! Keeps the Engine API's socket reachable: at Docker's own path on request, and in the containers that mount it.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::sync::Arc;
+
+use api::typed::Pod;
+use runtime::ids::{ContainerName, PodUid};
+use tracing::warn;
+
+use crate::config::Config;
+use crate::objects::guards;
+use crate::server::ApiServer;
+
+/// `/var/run` is a link to `/run`.
+pub const DOCKERS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
+
+/// Links Docker's path to skein's socket, or removes that link. A daemon that listens there is left alone.
+pub fn link(config: &Config, is_wanted: bool) -> io::Result<()> {
+    let (path, own) = (Path::new(DOCKERS[0]), config.docker_socket());
+    match (path.read_link().is_ok_and(|target| target == own), is_wanted) {
+        (true, false) => std::fs::remove_file(path),
+        (false, true) if UnixStream::connect(path).is_ok() => Err(io::Error::other(
+            "another daemon listens there: stop it, as with 'systemctl disable --now docker.socket docker'",
+        )),
+        (false, true) => {
+            // A dead socket, or the empty directory that a bind mount has created.
+            let _ = std::fs::remove_file(path).or_else(|_| std::fs::remove_dir(path));
+            std::os::unix::fs::symlink(own, path)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A mount of a socket refers to one listener. This replaces the mounts of the previous agent's.
+pub async fn remount(server: Arc<ApiServer>) {
+    let (cluster, socket) = (&server.cluster, server.cluster.config.docker_socket());
+    let view = loop {
+        if let Some(view) = cluster.store.local().await {
+            break view;
+        }
+    };
+    let own = socket.canonicalize().unwrap_or(socket);
+    // Other paths are not resolved, because one may be on a file server that does not respond.
+    let is_socket = |path: &str| {
+        path.ends_with("/docker.sock") && Path::new(path).canonicalize().is_ok_and(|path| path == own)
+    };
+    for object in guards::all(&view, Pod::KIND, None)
+        .iter()
+        .filter(|pod| Pod::of(pod).spec().node_name() == cluster.name())
+    {
+        let sockets = object
+            .list("/spec/volumes")
+            .iter()
+            .filter(|volume| volume["hostPath"]["path"].as_str().is_some_and(is_socket));
+        let sockets: Vec<&str> = sockets.filter_map(|volume| volume["name"].as_str()).collect();
+        let spec = Pod::of(object).spec();
+        for container in spec.containers().chain(spec.init_containers()) {
+            let (Ok(uid), Ok(name)) = (PodUid::new(object.uid()), ContainerName::new(container.name()))
+            else {
+                continue;
+            };
+            for mount in container.volume_mounts().filter(|mount| sockets.contains(&mount.name())) {
+                if let Err(error) =
+                    server.access.runtime.remount(&uid, &name, own.clone(), mount.mount_path().into()).await
+                {
+                    warn!(pod = object.name(), %error, "cannot mount the Docker socket again: restart the container");
+                }
+            }
+        }
+    }
+}

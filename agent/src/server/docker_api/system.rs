@@ -1,0 +1,88 @@
+//! Docker's routes about the daemon as a whole: its version, totals and events.
+
+use hyper::header::HeaderValue;
+use serde_json::{Value, json};
+
+use super::{Call, NAMESPACE, Outcome, VERSION, VERSIONS, containers, images, invalid, ok, volumes};
+use crate::server::http::{self, Answer};
+use crate::server::skein_api::containers::events::{self, Selection};
+
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+pub(super) fn ping() -> Answer {
+    let mut answer = http::plain(200, "OK");
+    for (name, value) in [("builder-version", "1"), ("swarm", "inactive"), ("cache-control", "no-store")] {
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    answer
+}
+
+fn kernel() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().into()
+}
+
+/// The node's CPUs, and its memory in bytes.
+pub(super) fn capacity() -> (u64, u64) {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let kilobytes: u64 = meminfo.split_whitespace().nth(1).and_then(|total| total.parse().ok()).unwrap_or(0);
+    (std::thread::available_parallelism().map_or(1, |count| count.get() as u64), kilobytes << 10)
+}
+
+pub(super) fn version() -> Value {
+    let oldest = format!("1.{}", VERSIONS.start());
+    let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel()});
+    version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
+    (version["Version"], version["Platform"]) = (json!(RELEASE), json!({"Name": "skein"}));
+    version
+}
+
+pub(super) async fn info(call: &Call) -> Outcome {
+    let (view, cluster, (cpus, memory)) = (call.view().await?, &call.server.cluster, capacity());
+    let pods = call.containers(&view);
+    let state = |pod: &api::Object| {
+        container::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0
+    };
+    let count = |words: &[&str]| pods.iter().filter(|pod| words.contains(&state(pod))).count();
+    let is_unified = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    ok(&json!({
+        "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
+        "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
+        "ContainersStopped": count(&["exited", "created"]), "Images": images::by_id(&view).len(),
+        "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel(),
+        "NCPU": cpus, "MemTotal": memory, "DockerRootDir": cluster.config.data, "SystemTime": crate::clock::wall().to_string(),
+        "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": if is_unified { "2" } else { "1" },
+        "MemoryLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true, "PidsLimit": true,
+        "IPv4Forwarding": true, "LiveRestoreEnabled": true, "IndexServerAddress": "https://index.docker.io/v1/", "Labels": [],
+        "Swarm": {"LocalNodeState": "inactive"}, "SecurityOptions": ["name=seccomp,profile=builtin"],
+        "Plugins": {"Volume": ["local"], "Network": ["bridge", "host", "null", "overlay"], "Log": ["json-file", "local"]},
+    }))
+}
+
+pub(super) fn events(call: &Call) -> Outcome {
+    let wanted = call.filters(&["container", "event", "image", "label", "scope", "type"])?;
+    let texts: Vec<String> = wanted.texts().chain([format!("node={}", call.node())]).collect();
+    let filter = container::events::Filter::parse(texts.iter().map(String::as_str)).map_err(invalid)?;
+    let selection = Selection {
+        namespace: Some(NAMESPACE.into()),
+        filter,
+        since: call.time("since")?,
+        until: call.time("until")?,
+    };
+    Ok(events::stream(call.server.events.read(selection)))
+}
+
+/// The sizes of containers and volumes are not measured, which Docker's clients show as unknown or zero.
+pub(super) async fn disk_usage(call: &Call) -> Outcome {
+    let view = call.view().await?;
+    let images = images::summaries(call, &view).await;
+    let containers: Value =
+        containers::summaries(call, &view).await.into_iter().map(|(row, _)| row).collect();
+    let volumes = volumes::own(call, &view).into_iter().map(|(_, mut volume)| {
+        volume["UsageData"] = json!({"Size": -1, "RefCount": -1});
+        volume
+    });
+    let size: i64 = images.iter().filter_map(|image| image["Size"].as_i64()).sum();
+    ok(
+        &json!({"LayersSize": size, "Images": images, "Containers": containers, "Volumes": volumes.collect::<Value>(), "BuildCache": []}),
+    )
+}

@@ -1,0 +1,99 @@
+//! The Engine API's form of a container: its details, its row in a list, and the filters of that list.
+
+use api::network::DEFAULT;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::filters::{has_label, is_named};
+use crate::image::short_name;
+
+pub const FILTERS: [&str; 11] = [
+    "ancestor", "exited", "expose", "health", "id", "is-task", "label", "name", "network", "status", "volume",
+];
+
+pub fn network_name(name: &str) -> &str {
+    if name == DEFAULT { "bridge" } else { name }
+}
+
+fn entries(map: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    map.as_object().into_iter().flatten()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or("")
+}
+
+pub(crate) fn unix_seconds(time: &Value) -> i64 {
+    text(time).parse().map_or(0, Timestamp::as_second)
+}
+
+/// Adapts the result of [`crate::inspect::container`], whose form `skein inspect` keeps.
+pub fn details(mut details: Value) -> Value {
+    // In Docker's older clients, `Node` is an object.
+    details
+        .as_object_mut()
+        .into_iter()
+        .for_each(|fields| fields.retain(|name, _| name != "Node" && name != "Namespace"));
+    let networks =
+        entries(&details["NetworkSettings"]["Networks"]).map(|(name, one)| (network_name(name), one.clone()));
+    details["NetworkSettings"]["Networks"] = networks.collect();
+    details["HostConfig"]["NetworkMode"] = json!(network_name(text(&details["HostConfig"]["NetworkMode"])));
+    let exposed = entries(&details["Config"]["ExposedPorts"]).filter(|_| details["State"]["Running"] == true);
+    for port in exposed.map(|(port, _)| port.clone()).collect::<Vec<_>>() {
+        details["NetworkSettings"]["Ports"]
+            .as_object_mut()
+            .map(|ports| ports.entry(port).or_insert(Value::Null));
+    }
+    (details["Driver"], details["LogPath"], details["ExecIDs"]) = (json!("overlay2"), json!(""), Value::Null);
+    details
+}
+
+/// `status` is the text that `docker ps` shows.
+pub fn summary(details: &Value, status: &str) -> Value {
+    let number = |text: &str| text.parse::<u16>().unwrap_or(0);
+    let ports = entries(&details["NetworkSettings"]["Ports"]).flat_map(|(key, bindings)| {
+        let (port, protocol) = key.split_once('/').unwrap_or((key, "tcp"));
+        let published = items(bindings).map(move |one| {
+            json!({"PrivatePort": number(port), "Type": protocol, "IP": one["HostIp"], "PublicPort": number(text(&one["HostPort"]))})
+        });
+        published.chain(bindings.is_null().then(|| json!({"PrivatePort": number(port), "Type": protocol})))
+    });
+    let command: Vec<&str> =
+        [&details["Path"]].into_iter().chain(items(&details["Args"])).map(text).collect();
+    json!({
+        "Id": details["Id"], "Names": [details["Name"]], "Image": details["Config"]["Image"], "ImageID": details["Image"],
+        "Command": command.join(" "), "Created": unix_seconds(&details["Created"]), "Ports": ports.collect::<Value>(),
+        "Labels": details["Config"]["Labels"], "State": details["State"]["Status"], "Status": status, "Mounts": details["Mounts"],
+        "HostConfig": {"NetworkMode": details["HostConfig"]["NetworkMode"]},
+        "NetworkSettings": {"Networks": details["NetworkSettings"]["Networks"]},
+    })
+}
+
+/// Whether a container's [`details`] match one of the [`FILTERS`].
+pub fn matches(details: &Value, field: &str, wanted: &str) -> bool {
+    let (state, image) = (&details["State"], short_name(text(&details["Config"]["Image"])));
+    match field {
+        "ancestor" => {
+            let [image, name] = [image, short_name(wanted)].map(|name| name.trim_end_matches(":latest"));
+            image == name || (wanted.len() >= 12 && text(&details["Image"]).contains(wanted))
+        }
+        "exited" => state["Status"] == "exited" && wanted.parse::<i64>().ok() == state["ExitCode"].as_i64(),
+        "expose" => entries(&details["Config"]["ExposedPorts"])
+            .any(|(port, _)| port == wanted || *port == format!("{wanted}/tcp")),
+        "health" => state["Health"]["Status"].as_str().unwrap_or("none") == wanted,
+        "id" => text(&details["Id"]).starts_with(wanted),
+        "is-task" => wanted == "false",
+        "label" => details["Config"]["Labels"].as_object().is_some_and(|labels| has_label(labels, wanted)),
+        "name" => is_named(text(&details["Name"]).trim_start_matches('/'), wanted),
+        "network" => entries(&details["NetworkSettings"]["Networks"]).any(|(name, one)| {
+            name == wanted || (wanted.len() >= 12 && text(&one["NetworkID"]).starts_with(wanted))
+        }),
+        "status" => state["Status"] == wanted,
+        _ => items(&details["Mounts"])
+            .any(|mount| ["Name", "Source", "Destination"].iter().any(|field| mount[field] == wanted)),
+    }
+}

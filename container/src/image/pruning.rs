@@ -1,0 +1,112 @@
+//! Decides which images are unused.
+//!
+//! An image is in use if a pod or a workload's template refers to it, or a container is pinned to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::reference::{OWN_REGISTRY, Reference};
+use api::{Object, containers};
+use serde_json::Value;
+
+use super::{is_dangling, text};
+
+/// Adds the images that a pod or workload uses.
+pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
+    named_in(&object.0, used);
+    used.extend(containers::image(object).map(|digest| format!("@{digest}")));
+}
+
+/// Kinds whose objects reference images.
+pub const HAVE_PODS: [&str; 8] = [
+    "Pod",
+    "Deployment",
+    "ReplicaSet",
+    "ReplicationController",
+    "StatefulSet",
+    "DaemonSet",
+    "Job",
+    "CronJob",
+];
+
+/// Collects the `image` of every container anywhere in a document.
+fn named_in(value: &Value, found: &mut BTreeSet<String>) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| named_in(item, found)),
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                match value.as_str().filter(|_| name == "image").map(Reference::parse) {
+                    Some(Ok(image)) => drop(found.insert(image.to_string())),
+                    _ => named_in(value, found),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// The images to remove, and the bytes that only they need.
+pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>, all: bool) -> (Vec<&'a Value>, i64) {
+    let digests: BTreeSet<&str> = used.iter().filter_map(|name| Some(name.split_once('@')?.1)).collect();
+    // Only users delete what they pushed under a tag. Its referrers, such as signatures, are kept with it.
+    let is_pushed = |image: &Value| {
+        !is_dangling(image) && text(image, "/spec/reference").starts_with(&format!("{OWN_REGISTRY}/"))
+    };
+    let pushed =
+        images.iter().filter(|image| is_pushed(image)).flat_map(|image| image["spec"]["blobs"].as_array());
+    let pushed: BTreeSet<&str> = pushed.flatten().filter_map(|blob| blob["digest"].as_str()).collect();
+    let is_used = |image: &Value| {
+        let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
+        used.contains(text(image, "/spec/reference"))
+            || known.iter().any(|digest| digests.contains(digest))
+            || is_pushed(image)
+            || pushed.contains(text(image, "/spec/subject"))
+    };
+    let (gone, kept): (Vec<&Value>, Vec<&Value>) =
+        images.iter().partition(|image| (all || is_dangling(image)) && !is_used(image));
+    let blobs = |image: &&'a Value| {
+        let blobs = image["spec"]["blobs"].as_array().into_iter().flatten();
+        blobs
+            .map(|blob| (blob["digest"].as_str().unwrap_or(""), blob["size"].as_i64().unwrap_or(0)))
+            .collect::<Vec<_>>()
+    };
+    let mut freed: BTreeMap<&str, i64> = gone.iter().flat_map(blobs).collect();
+    for (digest, _) in kept.iter().flat_map(blobs) {
+        freed.remove(digest);
+    }
+    (gone, freed.values().sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_unreferenced_images_are_removed_and_shared_blobs_are_not_counted() {
+        let image = |reference: &str, digest: &str, own: i64| {
+            let blobs = json!([{"digest": digest, "size": own}, {"digest": "shared", "size": 100}]);
+            json!({"spec": {"reference": reference, "digest": digest, "blobs": blobs}})
+        };
+        let digest = format!("sha256:{}", "0a".repeat(32));
+        let mut signature = image("registry.skein:5000/x@sha256:ee", "sha256:ee", 1);
+        signature["spec"]["subject"] = json!("sha256:dd");
+        let images = [
+            image("docker.io/library/web:1", "a", 1),
+            image("docker.io/library/old:1", "b", 20),
+            image(&format!("docker.io/library/fixed@{digest}"), &digest, 300),
+            image("r.io/x@sha256:cc", "sha256:cc", 4000),
+            image("registry.skein:5000/x:1", "sha256:dd", 1),
+            signature,
+        ];
+        let mut used = BTreeSet::new();
+        let template = json!({"spec": {"containers": [{"image": "web:1"}], "initContainers": [{"image": format!("fixed@{digest}")}]}});
+        named_in(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
+        let names = |all| {
+            let (gone, freed) = unused(&images, &used, all);
+            (gone.iter().map(|image| text(image, "/spec/digest")).collect::<Vec<_>>(), freed)
+        };
+        assert_eq!(names(false), (vec!["sha256:cc"], 4000));
+        assert_eq!(names(true), (vec!["b", "sha256:cc"], 4020));
+    }
+}

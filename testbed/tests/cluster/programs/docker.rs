@@ -1,0 +1,148 @@
+//! Docker's CLI, Compose, Python's SDK, testcontainers and Traefik use the Engine API, unmodified.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use testbed::Kind;
+
+use super::{copy, curl};
+use crate::world::World;
+
+const SET_UP: &str =
+    "set -eu; export PATH=/srv:$PATH DOCKER_HOST=unix:///run/skein/docker.sock DOCKER_BUILDKIT=0 HOME=/srv
+mkdir -p /srv/shop; cd /srv/shop; exec 2>&1";
+
+fn cluster(name: &str, programs: &[&str]) -> World {
+    let world = World::of(2, name);
+    ["../compose/bin/docker"].iter().chain(programs).for_each(|program| copy(&world, program, 0));
+    world
+}
+
+/// The exit code and both outputs of a script on the first node.
+fn attempt(world: &World, script: &str) -> (bool, String) {
+    let command = world.host(0).command(["bash", "-c", &format!("{SET_UP}\n{script}")]);
+    let output = command.limit(Duration::from_secs(180)).run().unwrap();
+    (output.success(), output.stdout)
+}
+
+fn run(world: &World, script: &str) -> String {
+    let (is_ok, text) = attempt(world, script);
+    assert!(is_ok, "{script}:\n{text}");
+    text
+}
+
+/// Builds `libc:1`: the small image with Docker's CLI and the C library, which Traefik needs too.
+fn build_base(world: &World) {
+    write(world, "base/Dockerfile", "FROM small:1\nCOPY . /\n");
+    run(
+        world,
+        "cp /srv/docker base; cp -L --parents $(ldd /srv/docker | grep -o '/[^ ]*') base; docker build -qt libc:1 base",
+    );
+}
+
+fn write(world: &World, name: &str, text: &str) {
+    let path = world.host(0).srv_path().join("shop").join(name);
+    std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    std::fs::write(path, text).unwrap();
+}
+
+#[test]
+fn dockers_cli_runs_its_everyday_commands() {
+    let world = &cluster("docker-cli", &[]);
+    let mut failures = Vec::new();
+    for line in include_str!("docker_cli.txt").lines().filter(|line| !line.is_empty()) {
+        let (script, wanted) = line.rsplit_once(" => ").unwrap();
+        let (_, text) = attempt(world, script);
+        let plain = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        failures.extend((!plain.contains(wanted)).then(|| format!("{line}\n{text}")));
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn compose_runs_a_project_through_a_change_and_a_reboot() {
+    let world = &cluster("compose", &["../compose/bin/docker-compose"]);
+    write(world, "compose.yaml", include_str!("compose.yaml"));
+    write(world, "web/Dockerfile", "FROM small:1\nRUN echo built > /www/index.html\n");
+    write(world, "password", "secret\n");
+    let ids = || run(world, "for s in db web; do skein compose ps -q $s; done");
+    run(world, "skein compose up -d --wait");
+    assert_eq!(curl(world, &["10.77.0.11:8080"]), "built\n");
+    let first = ids();
+    run(world, "skein compose up -d --wait");
+    assert_eq!(ids(), first, "nothing has changed");
+
+    run(world, "FLAVOUR=new skein compose up -d --wait db");
+    let changed: Vec<bool> = ids().lines().zip(first.lines()).map(|(new, old)| new != old).collect();
+    assert_eq!(changed, [true, false]);
+    let inside = "skein compose exec -T db cat /data/starts /run/secrets/password /etc/motd";
+    assert_eq!(run(world, inside), "old\nnew\nsecret\nwelcome");
+    assert!(run(world, "timeout 5 skein compose logs -f db || true").contains("started new"));
+    let once = run(
+        world,
+        "skein compose run --rm --no-deps -T web sh -c 'echo GET / HTTP/1.0 | nc db 5432 && echo reached'",
+    );
+    assert!(once.contains("reached"), "{once}");
+    let elsewhere = world.fails(1, &["skein", "run", "--name", "shop-db-1", "small:1"]);
+    assert!(elsewhere.contains("on node host1") && elsewhere.contains("project name"), "{elsewhere}");
+
+    world.host(0).kill(Kind::Silent).unwrap();
+    world.host(0).boot().unwrap();
+    world.host(0).start_agent().unwrap();
+    world.until("the project is back", || attempt(world, inside).1.starts_with("old\nnew\nnew\n"));
+    world.until("its port answers", || curl(world, &["10.77.0.11:8080"]) == "built\n");
+    run(world, "skein compose down -v --rmi local");
+    let left = run(world, "skein get pods,pvc,networks -o name; docker images --format '{{.Repository}}'");
+    assert!(!left.contains("shop"), "{left}");
+}
+
+#[test]
+fn pythons_sdk_and_testcontainers_work() {
+    let world = &cluster("docker-python", &["docker-python"]);
+    write(world, "clients.py", include_str!("../../../programs/docker_clients.py"));
+    write(world, "reaper/reap", include_str!("reaper.sh"));
+    write(world, "reaper/Dockerfile", "FROM libc:1\nCOPY . /\nEXPOSE 8080\nCMD [\"sh\", \"/reap\"]\n");
+    build_base(world);
+    run(world, "docker build -qt reaper:1 reaper");
+    // The nodes share this machine's /.dockerenv, if it has one, which would make testcontainers look for a gateway.
+    let text = run(
+        world,
+        "TESTCONTAINERS_CONNECTION_MODE=docker_host PYTHONPATH=/srv/docker-python RYUK_CONTAINER_IMAGE=reaper:1 python3 -B clients.py",
+    );
+    assert!(text.ends_with("abandoned\n"), "{text}");
+    world
+        .until("the reaper has removed the container, and itself", || run(world, "docker ps -aq").is_empty());
+}
+
+#[test]
+fn traefik_follows_containers_through_a_mounted_socket_across_an_agent_restart() {
+    let world = &cluster("docker-traefik", &["bin/traefik"]);
+    build_base(world);
+    let mounts = "-v /var/run/docker.sock:/var/run/docker.sock:ro -v /srv/traefik:/traefik";
+    run(
+        world,
+        &format!(
+            "docker run -d --name proxy -p 8000:80 {mounts} libc:1 /traefik --providers.docker --global.checknewversion=false"
+        ),
+    );
+    let routes = |name: &str| {
+        let rule = format!("-l 'traefik.http.routers.{name}.rule=Host(`{name}`)'");
+        run(
+            world,
+            &format!("docker run -d --name {name} --expose 8080 {rule} small:1 httpd -f -p 8080 -h /www"),
+        );
+        world.until(&format!("{name} is routed"), || {
+            curl(world, &["-H", &format!("host: {name}"), "10.77.0.11:8000"]) == "hello\n"
+        });
+    };
+    routes("before");
+    let started = || run(world, "docker inspect -f '{{.State.Pid}}' proxy");
+    let pid = started();
+    world.host(0).stop_agent(Signal::SIGKILL).unwrap();
+    world.host(0).start_agent_with(&["--docker-socket"], false).unwrap();
+    world.until("Docker's own path leads to the agent", || {
+        attempt(world, "unset DOCKER_HOST; docker ps").1.contains("proxy")
+    });
+    routes("after");
+    assert_eq!(started(), pid);
+}

@@ -1,0 +1,11 @@
+#!/bin/sh
+# Stands in for the reaper of testcontainers: when its client disconnects, it removes the containers that the client named.
+set -eu
+if [ $# = 0 ]; then
+    echo "reaper Started!"
+    exec nc -l -p 8080 -e sh /reap session
+fi
+read -r filter
+echo ACK
+cat >/dev/null
+/docker ps -aq --filter "$filter" | while read -r id; do /docker rm -f "$id" >&2; done

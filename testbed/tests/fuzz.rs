@@ -245,8 +245,6 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/node/processes.rs", 1, Err("this node's own file")),
     ("agent/src/node/worker/replaced.rs", 1, Err("this node's own file")),
     ("agent/src/node/worker/tokens.rs", 1, Err("this node's own file")),
-    ("agent/src/server/docker_api.rs", 1, Err("any JSON, from root")),
-    ("agent/src/server/docker_api/images.rs", 1, Err("any JSON, from root or from this agent")),
     ("agent/src/objects/list.rs", 2, Err("any JSON, of a few fields that are looked at one by one")),
     ("agent/src/objects/sealed.rs", 1, Err("what was sealed with this cluster's data keys")),
     (
@@ -262,6 +260,8 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/recovery/claim.rs", 1, Err("this machine's own file")),
     ("agent/src/recovery/order.rs", 1, Err("this machine's own file")),
     ("agent/src/recovery/survey.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
+    ("agent/src/server/docker_api.rs", 1, Err("any JSON, from root")),
+    ("agent/src/server/docker_api/images.rs", 1, Err("any JSON, from root or from this agent")),
     (
         "agent/src/server/peer_requests.rs",
         1,

@@ -129,7 +129,7 @@ enum Command {
     Explain(explain::Explain),
     /// Create a resource from arguments or manifests, or a container from an image.
     ///
-    /// 'skein create [OPTIONS] IMAGE' is short for 'skein container create'.
+    /// 'skein create IMAGE' is short for 'skein container create'.
     Create(create::Create),
     /// Create a Service for a workload or pod.
     Expose(expose::Expose),

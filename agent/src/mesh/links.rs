@@ -95,7 +95,7 @@ impl Links {
                 now.saturating_sub(used.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
             };
             if pair.1 == Class::Control && table.used.get(&bulk).is_some_and(is_old) {
-                // It is still read, in case the peer goes on using it.
+                // It is still read, because the peer may continue to use it.
                 table.used.remove(&bulk);
             }
         }

@@ -125,7 +125,7 @@ pub(super) async fn remove(call: &Call, name: &str) -> Outcome<()> {
             && changes.changed().await.is_ok()
         {}
     };
-    // The removal goes on regardless.
+    // The removal continues after a timeout.
     let _ = tokio::time::timeout(REMOVAL_TIMEOUT, gone).await;
     Ok(())
 }

@@ -57,8 +57,8 @@ fmt: ## Format the source code
 	@scripts/setup.sh
 	@$(ENV); cargo fmt --all
 
-bench: ## Measure start, scale and failover times of the release binary (needs root; ARGS=api compares the API with kube-apiserver)
-	@scripts/setup.sh $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net)
+bench: ## Measure start, scale and failover times of the release binary (needs root; ARGS=api compares the API with kube-apiserver, ARGS=compose Compose with Docker, ARGS=volumes moves with rsync)
+	@scripts/setup.sh $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter volumes,$(ARGS)),bench-volumes)
 	$(BENCH) $(ARGS)
 
 bench-store: ## Benchmark the store against Debian's etcd with the same disk, syncs and TLS (needs root; ARGS: writes reads local memory kills restart observers ours, and client counts; SKEIN_OTHER=PATH compares with another skein build instead)
@@ -100,7 +100,7 @@ leaks: ## Create and delete pods, with and without an agent, and check for leake
 	@scripts/setup.sh test
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade takeover removal example doctor devices memory swap unit network drills shutdown plug reset debian13 arm64)
+vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs debian13 arm64)
 	@scripts/setup.sh vm package
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)

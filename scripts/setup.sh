@@ -8,13 +8,15 @@
 #   scripts/setup.sh console     and what demo installs, with Chromium and Playwright, for the console's tests
 #   scripts/setup.sh bench       and etcd, which the store is measured beside
 #   scripts/setup.sh bench-api   and kube-apiserver with etcd, from conda-forge, to compare the API with (needs micromamba)
+#   scripts/setup.sh bench-compose   and Docker's daemon, with Compose from conda-forge (needs micromamba)
+#   scripts/setup.sh bench-volumes   and rsync
 #   scripts/setup.sh bench-net   and iperf3, dnsperf, unbound, wrk and nginx, which the network is measured with and beside
 #   scripts/setup.sh package     and cargo-deb
 #   scripts/setup.sh arm64       and a cross toolchain for that architecture (or amd64), unless it is this machine's
 #   scripts/setup.sh vm          and QEMU, for checks on whole machines (vm-arm64: also for arm64 machines)
 #   scripts/setup.sh clients     and the clients of other people that speak to a cluster: kubectl, Python's, Rust's
 #   scripts/setup.sh parity      and what bench-api installs, with PyYAML, for the differential test of the API
-#   scripts/setup.sh programs    and Helm, k9s and Docker's clients, and Traefik, Prometheus, Patroni and kopf, which tests run in pods (needs micromamba)
+#   scripts/setup.sh programs    and Helm, k9s, Docker's clients, SeaweedFS and a current restic, and Traefik, Prometheus, Patroni and kopf, which tests run in pods (needs micromamba)
 #
 # Made for Debian 12 and newer. Tools that are not Debian packages go to .cache/tools. No service of an installed package
 # is started or enabled. The environment for later commands is written to .cache/env.
@@ -56,6 +58,7 @@ mapfile -t TEST < <(listed <<'LIST'
     buildah
     pebble              # an ACME server
     openssl
+    restic              # backups
     runc                # a second OCI runtime behind the shim
 LIST
 )
@@ -70,6 +73,8 @@ APISERVER=1.34.3
 APISERVER_ETCD=3.4.16
 TRAEFIK=3.7.1
 PROMETHEUS=2.34.0
+SEAWEEDFS=4.18
+RESTIC=0.18.1
 PATRONI=4.1.5
 HELM=4.2.0
 COMPOSE=5.5.1
@@ -218,12 +223,15 @@ conda_forge() {
 # The peer of the API benchmark and of `make parity`.
 apiserver() { conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD"; }
 
+compose() { conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI"; }
+
 # Patroni's libraries come with the test's image.
 programs() {
     conda_forge programs "traefik=$TRAEFIK" "prometheus=$PROMETHEUS"
     conda_forge helm "kubernetes-helm=$HELM"
     conda_forge k9s "k9s=$K9S"
-    conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI"
+    conda_forge s3 "seaweedfs=$SEAWEEDFS" "restic=$RESTIC"
+    compose
     python_environment .cache/python testbed/parity/requirements.txt
     local pip=(.cache/python/bin/pip install --quiet --disable-pip-version-check --no-deps) libraries target
     if [ ! -d ".cache/programs/patroni/patroni-$PATRONI.dist-info" ]; then
@@ -319,6 +327,8 @@ for purpose in "$@"; do
         console) apt_install "${DEMO[@]}" fonts-dejavu-core; have chromium || apt_install chromium; console_tools ;;
         bench) apt_install "${DEMO[@]}" etcd-server ;;
         bench-api) apt_install "${DEMO[@]}"; apiserver ;;
+        bench-compose) apt_install "${DEMO[@]}" iptables docker.io; compose ;;
+        bench-volumes) apt_install "${DEMO[@]}" rsync ;;
         bench-net) apt_install "${DEMO[@]}" "${TEST[@]}" iperf3 dnsperf unbound nginx wrk ;;
         package) cargo_tool cargo-deb "$DEB" --no-default-features --debug || fail "cargo-deb could not be built" ;;
         programs) programs ;;
@@ -327,7 +337,7 @@ for purpose in "$@"; do
         vm-arm64) qemu; apt_install qemu-system-arm qemu-user-static ;;
         clients) apt_install "${DEMO[@]}" "${TEST[@]}"; kubectl_tool; other_clients ;;
         parity) apt_install "${DEMO[@]}" openssl; apiserver; python_environment .cache/python testbed/parity/requirements.txt ;;
-        *) fail "unknown purpose '$purpose' (demo, test, lint, console, bench, bench-api, bench-net, package, amd64, arm64, vm, vm-arm64, clients, parity, programs)" ;;
+        *) fail "unknown purpose '$purpose' (demo, test, lint, console, bench, bench-api, bench-compose, bench-volumes, bench-net, package, amd64, arm64, vm, vm-arm64, clients, parity, programs)" ;;
     esac
 done
 mv $env .cache/env

@@ -15,6 +15,7 @@ use crate::mesh::wire::{
     self, Datagram, ExecFrame, FileAction, FileStat, Forwarded, JoinAnswer, JoinRequest, LogSelection,
     Request, Response, SessionMode, Settled, Supports,
 };
+use crate::node::moves::tree::{Message, Meta};
 use crate::server::pod_streams::multiplex::Event;
 use crate::server::pod_streams::spdy;
 use crate::server::store_stream::protocol::{self, Answer, Ask, Held, Question, Read, Reply};
@@ -45,6 +46,7 @@ decoders! {
         "mesh-command": Command, commands;
         "mesh-outcome": Outcome, outcomes;
         "mesh-marks": Marks, marks;
+        "mesh-volume-copy": Message, volume_copies;
         "stream-question": Question, questions;
         "stream-reply": Reply, replies;
     }
@@ -69,6 +71,16 @@ fn check<T: wire::Fuzzed>(bytes: &[u8]) -> Result<bool, String> {
 fn datagrams() -> Vec<Vec<u8>> {
     let all =
         [Datagram::Gossip(vec![7; 40]), Datagram::Ping(1 << 40), Datagram::Pong(3), Datagram::DiskFull(true)];
+    all.iter().map(wire::encode).collect()
+}
+
+fn volume_copies() -> Vec<Vec<u8>> {
+    let all = [
+        Message::Hashes(vec![0, 1 << 100]),
+        Message::File { name: b"a".into(), size: 1 << 33, is_delta: true },
+        Message::Special { name: b"b".into(), target: b"a".into(), device: 0, meta: Meta::default() },
+        Message::Link { name: b"c".into(), first: b"d\0a".into() },
+    ];
     all.iter().map(wire::encode).collect()
 }
 

@@ -6,6 +6,7 @@
 //! ARCHITECTURE.md.
 
 mod access;
+mod backups;
 pub mod clock;
 mod cluster;
 pub mod config;
@@ -34,6 +35,7 @@ pub mod timing;
 mod webhooks;
 
 pub use config::Config;
+pub use control::directory as volumes;
 pub use node::images::copies::report as copies;
 pub use start::{RunError, run};
 

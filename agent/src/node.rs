@@ -10,6 +10,7 @@ pub(crate) mod fabric;
 pub(crate) mod fencing;
 pub(crate) mod images;
 pub(crate) mod ingress;
+pub(crate) mod moves;
 pub(crate) mod processes;
 mod resolv_conf;
 mod rule_failures;

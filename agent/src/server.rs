@@ -69,6 +69,8 @@ pub(crate) struct ApiServer {
     pub recovery: Arc<Recovery>,
     pub images: Arc<Images>,
     pub access: Arc<PodAccess>,
+    pub backups: Arc<crate::backups::Backups>,
+    pub mover: Arc<crate::node::moves::Mover>,
     pub events: skein_api::containers::events::ContainerEvents,
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,

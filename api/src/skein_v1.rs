@@ -3,6 +3,7 @@
 //! The two may be of different releases. Unknown fields are therefore ignored, a field that is added needs a
 //! default, and a field's name and type never change. Stored objects and documents of other formats stay JSON.
 
+mod backups;
 mod cluster;
 mod diagnostics;
 mod drills;
@@ -11,10 +12,13 @@ mod rebalancing;
 #[cfg(test)]
 mod tests;
 mod users;
+mod volumes;
 
+pub use backups::*;
 pub use cluster::*;
 pub use diagnostics::*;
 pub use drills::*;
 pub use images::*;
 pub use rebalancing::*;
 pub use users::*;
+pub use volumes::*;

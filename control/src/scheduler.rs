@@ -33,7 +33,7 @@ use affinity::{PlacedRules, PodRules};
 use claims::Claims;
 pub use filter::{NodeInfo, pinned_node};
 use preemption::Preemptions;
-pub use relocation::better_node;
+pub use relocation::{better_node, relocation_obstacle};
 use score::ScoreInputs;
 use terms::Term;
 

@@ -34,4 +34,5 @@ mod stateful_sets;
 mod taints;
 mod typed;
 mod unreachable;
+mod volume_moves;
 mod workloads;

@@ -9,6 +9,8 @@ pub mod class;
 pub mod directory;
 mod ephemeral;
 pub mod matching;
+pub mod moves;
+mod nfs;
 mod placement;
 
 use api::Object;
@@ -83,6 +85,9 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
     let name = PersistentVolumeClaim::of(claim).spec().volume_name();
     if !name.is_empty() {
         return named_volume_state(cx, key, claim, name);
+    }
+    if let Some(planned) = nfs::provision(cx, key, claim) {
+        return BindingState::Bindable(Box::new(planned));
     }
     let class = Class::of(cx.cache, claim);
     let mut placed = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
@@ -180,7 +185,10 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     let has_delete_policy = spec.persistent_volume_reclaim_policy() == ReclaimPolicy::Delete;
     if !volume.is_deleting() {
         binding::add_finalizer(&mut volume, VOLUME_PROTECTION);
-        if phase == VolumePhase::Released && has_delete_policy && is_provisioned {
+        if phase == VolumePhase::Released
+            && has_delete_policy
+            && (is_provisioned || nfs::is_provisioned(&volume))
+        {
             removal::remove(cx, key, &Cached { object: volume, ..cached.clone() }, &mut step);
         } else {
             step.put_changed(key, cached, volume);

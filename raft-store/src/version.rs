@@ -42,6 +42,12 @@ pub const HEALING: Version = Version(5);
 pub const EXTENSIONS: Version = Version(5);
 /// Added Docker's remaining container options, several networks for a container, and its full life cycle.
 pub const CONTAINERS: Version = Version(5);
+/// Added moving volumes between nodes.
+pub const VOLUME_MOVES: Version = Version(5);
+/// Added NFS volumes.
+pub const NFS: Version = Version(5);
+/// Added backups to a repository.
+pub const BACKUPS: Version = Version(5);
 
 /// What a binary can take part in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

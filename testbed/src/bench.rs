@@ -3,6 +3,7 @@
 
 mod api;
 mod builds;
+mod compose;
 mod containers;
 mod failure;
 mod idle;
@@ -12,6 +13,7 @@ mod registry;
 mod start;
 pub mod store;
 mod trace;
+mod volumes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,11 +24,15 @@ pub use self::api::RequestError;
 use crate::http::{Api, HttpError};
 use crate::{Bed, BedConfig, BedError, Host, HostError, small_image};
 
-/// Measured in this order; `crowd` only when named.
-const KNOWN: [&str; 12] = [
+/// Measured in this order.
+const KNOWN: [&str; 11] = [
     "build", "run", "start", "scale", "registry", "idle", "busy", "follower", "leader", "ingress", "network",
-    "crowd",
 ];
+
+type Benchmark = fn(&BenchConfig) -> Result<(), BenchError>;
+/// These form their own clusters, and run only when named.
+const SEPARATE: &[(&str, Benchmark)] =
+    &[("crowd", |config| idle::crowd(&config.directory)), ("compose", compose::beside_docker)];
 
 /// What can be named, for people.
 pub const PARTS: &str = "Benchmarks:
@@ -42,6 +48,9 @@ pub const PARTS: &str = "Benchmarks:
   network    TCP through a VIP, DNS compared with unbound, load balancer failover, 10,000 services
   ingress    requests per second through the proxy, compared with nginx
   crowd      like busy, with ten hosts; runs only when named
+  compose    'compose up -d' and 'down' of ten services, compared with dockerd; runs only when named
+  volumes    moving 5 GB and 100,000 files to another node, compared with rsync; runs only when named first.
+             A NUMBER after it divides both sizes
   api        the Kubernetes API, compared with kube-apiserver; runs only when named first
 Arguments after 'api':
   get, list, create      ConfigMap requests per second and 99th percentile latency
@@ -272,15 +281,19 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     if config.only.first().is_some_and(|name| name == "api") {
         return api::run(&config.directory, &config.only[1..]);
     }
-    if let Some(unknown) = config.only.iter().find(|name| !KNOWN.contains(&name.as_str())) {
+    if config.only.first().is_some_and(|name| name == "volumes") {
+        return volumes::run(config, &config.only[1..]);
+    }
+    let is_known = |name: &str| KNOWN.contains(&name) || SEPARATE.iter().any(|(known, _)| *known == name);
+    if let Some(unknown) = config.only.iter().find(|name| !is_known(name)) {
         return Err(BenchError::Unknown(unknown.clone()));
     }
-    // Ten hosts of its own; runs only when named.
-    if config.only.iter().any(|name| name == "crowd") {
-        return idle::crowd(&config.directory);
+    let named = |name: &str| config.only.iter().any(|only| only == name);
+    SEPARATE.iter().filter(|(name, _)| named(name)).try_for_each(|(_, benchmark)| benchmark(config))?;
+    let wanted = |name: &&str| config.only.is_empty() || named(name);
+    if !KNOWN.iter().any(wanted) {
+        return Ok(());
     }
-    let named = |name: &&str| config.only.iter().any(|only| only == name);
-    let wanted = |name: &&str| config.only.is_empty() && *name != "crowd" || named(name);
     let mut cluster = Cluster::start(config)?;
     for name in KNOWN.into_iter().filter(wanted) {
         match name {
@@ -312,7 +325,10 @@ mod tests {
     #[test]
     fn help_and_refusals_name_every_part() {
         let said = BenchError::Unknown("x".into()).to_string();
-        for part in KNOWN.iter().chain(&store::KNOWN).chain(&api::OPERATIONS.map(|(name, _)| name)) {
+        let separate = SEPARATE.iter().map(|(name, _)| name);
+        for part in
+            KNOWN.iter().chain(separate).chain(&store::KNOWN).chain(&api::OPERATIONS.map(|(name, _)| name))
+        {
             assert!(said.split([' ', ',', '\n']).any(|word| word == *part), "{part}: {said}");
         }
     }

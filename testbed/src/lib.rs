@@ -29,3 +29,4 @@ pub use bed::{Bed, BedConfig, BedError};
 pub use host::{Host, HostError, Kind};
 pub use outside::Outside;
 pub use process::Output;
+pub use sys::SharedPage;

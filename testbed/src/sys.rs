@@ -226,3 +226,31 @@ pub fn shut_down_filesystem(of: &std::fs::File) -> io::Result<()> {
     let done = unsafe { libc::ioctl(of.as_raw_fd(), SHUTDOWN, &raw const without_log) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
+
+/// The first byte of a file, mapped for writing as a database would map it.
+pub struct SharedPage(*mut libc::c_void);
+
+impl SharedPage {
+    /// The file must not be empty, or be truncated while it is mapped.
+    pub fn map(path: &std::path::Path) -> io::Result<SharedPage> {
+        let file = std::fs::OpenOptions::new().read(true).write(true).open(path)?;
+        let (access, anywhere) = (libc::PROT_READ | libc::PROT_WRITE, std::ptr::null_mut());
+        // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
+        match unsafe { libc::mmap(anywhere, 1, access, libc::MAP_SHARED, file.as_raw_fd(), 0) } {
+            libc::MAP_FAILED => Err(io::Error::last_os_error()),
+            address => Ok(SharedPage(address)),
+        }
+    }
+
+    pub fn write(&mut self, byte: u8) {
+        // SAFETY: the byte is mapped for writing until `drop`, and no reference to it exists.
+        unsafe { self.0.cast::<u8>().write_volatile(byte) }
+    }
+}
+
+impl Drop for SharedPage {
+    fn drop(&mut self) {
+        // SAFETY: this is the mapping that `map` created, and nothing uses it afterwards.
+        unsafe { libc::munmap(self.0, 1) };
+    }
+}

@@ -11,6 +11,8 @@ mod api;
 mod api_client;
 #[path = "cluster/applications.rs"]
 mod applications;
+#[path = "cluster/backups.rs"]
+mod backups;
 #[path = "cluster/build_contexts.rs"]
 mod build_contexts;
 #[path = "cluster/builds.rs"]
@@ -101,6 +103,8 @@ mod members;
 mod monitoring;
 #[path = "cluster/networks.rs"]
 mod networks;
+#[path = "cluster/nfs.rs"]
+mod nfs;
 #[path = "cluster/node.rs"]
 mod node;
 #[path = "cluster/node_failures.rs"]
@@ -181,6 +185,8 @@ mod upgrade;
 mod upgrade_command;
 #[path = "cluster/users.rs"]
 mod users;
+#[path = "cluster/volume_moves.rs"]
+mod volume_moves;
 #[path = "cluster/volumes.rs"]
 mod volumes;
 #[path = "cluster/voters.rs"]

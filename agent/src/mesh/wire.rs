@@ -126,6 +126,15 @@ pub enum Request {
     DeletedPods { namespace_uid: String, name: String },
     /// Like `Logs`, for a deleted pod. From cluster version 5 on.
     DeletedLogs { namespace_uid: String, name: String, uid: String, container: String, options: LogSelection },
+    /// Serve a volume of this move to its target. `node::moves::tree::Message`s follow in both directions. From
+    /// cluster version 5 on.
+    CopyVolume { id: String, volume: String },
+    /// To the target of a move: report its progress. Answered by `Usage`. From cluster version 5 on.
+    MoveProgress { id: String },
+    /// Do a part of a backup (a `backups::jobs::Job`, JSON). Answered by `Usage`. From cluster version 5 on.
+    Backup(Vec<u8>),
+    /// Serve the directory of the backup repository. HTTP follows in both directions. From cluster version 5 on.
+    BackupDirectory,
 }
 
 /// The kind of session that a client opens in a container.

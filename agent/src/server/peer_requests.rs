@@ -43,7 +43,9 @@ pub struct PeerServer {
     pub runtime: Arc<Runtime>,
     pub access: Arc<PodAccess>,
     pub fabric: FabricHandle,
+    pub backups: Arc<crate::backups::Backups>,
     pub drills: Arc<crate::drills::Drills>,
+    pub mover: Arc<crate::node::moves::Mover>,
     pub monitor: Arc<crate::monitor::Monitor>,
 }
 
@@ -160,6 +162,12 @@ async fn answer(
         Request::ConfirmLeases => crate::node::fencing::confirm(cluster, from).await,
         Request::StartDrill(bytes) => peers.drills.handle_start(&bytes).await,
         Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
+        Request::CopyVolume { id, volume } => {
+            return crate::node::moves::serve(&peers.mover, from, &id, &volume, send, receive).await;
+        }
+        Request::MoveProgress { id } => peers.mover.progress(&id),
+        Request::Backup(job) => return peers.backups.serve_job(&job, send).await,
+        Request::BackupDirectory => return peers.backups.serve_directory(send, receive).await,
         Request::Marks => consistency::own(&cluster.store).await,
         Request::NetworkFollows { revision } => draining::answer(&peers.fabric, revision).await,
         Request::Replace { signing_request, life, place, why } => {

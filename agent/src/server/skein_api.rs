@@ -1,6 +1,7 @@
 //! Routes and handlers of skein's own API under `/skein/v1`: cluster status, tokens, kubeconfig, images and
 //! exec. The bodies are defined in [`api::skein_v1`].
 
+pub(crate) mod backups;
 pub(crate) mod build;
 pub(crate) mod containers;
 mod credentials;
@@ -72,7 +73,8 @@ pub async fn answer(
             build::start(&server.builder, read(request).await?, ()).await
         }
         (Method::POST, ["build-plan"]) if user.local => build::plan(&query, request).await,
-        (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan"])
+        (Method::POST, ["backup-search"]) if user.local => backups::search(&cluster.config, request).await,
+        (_, ["kubeconfig" | "recovery-key" | "unlock" | "build" | "build-plan" | "backup-search"])
         | (Method::POST, ["credentials"]) => Err(ApiError::BadRequest(
             "this request is allowed only for root on the agent's socket: run 'skein' as root on a node"
                 .into(),
@@ -164,6 +166,10 @@ pub async fn answer(
         (Method::DELETE, ["drills"]) => drills::stop(&server.drills, caller, None).await,
         (Method::DELETE, ["drills", name]) => drills::stop(&server.drills, caller, Some(name)).await,
         (Method::PUT, ["drill-settings"]) => drills::configure(&server.drills, caller, request).await,
+        (Method::GET, ["volume-moves"]) => http::reply(200, &server.mover.list().await?),
+        (Method::POST, ["volume-moves"]) => http::reply(201, &server.mover.start(read(request).await?, None).await?),
+        (Method::GET, ["volume-moves", id]) => http::reply(200, &server.mover.status(id).await?),
+        (Method::DELETE, ["volume-moves", id]) => http::reply(200, &server.mover.cancel(id).await?),
         (Method::PUT, ["voters"]) => maintenance::pin_voters(&cluster.store, request).await,
         (Method::GET, ["rebalancing"]) => rebalancing::status(cluster).await,
         (Method::PUT, ["rebalancing"]) => rebalancing::configure(cluster, request).await,
@@ -173,11 +179,19 @@ pub async fn answer(
         (Method::GET, ["backup"]) => maintenance::download(cluster).await,
         (Method::GET, ["backups"]) => maintenance::schedule(&server.objects).await,
         (Method::PUT, ["backups"]) => maintenance::set_schedule(&server.objects, request).await,
+        (Method::GET, ["backup-status"]) => http::reply(200, &server.backups.status().await?),
+        (Method::PUT, ["backup-settings"]) => backups::configure(&server.backups, request).await,
+        (Method::DELETE, ["backup-settings"]) => http::reply(200, &server.backups.disable().await?),
+        (Method::POST, ["backup-sets"]) => backups::create(&server.backups).await,
+        (Method::GET, ["backup-sets"]) => http::reply(200, &server.backups.list().await?),
+        (Method::GET, ["backup-sets", id]) => http::reply(200, &server.backups.inspect(id).await?),
+        (Method::DELETE, ["backup-sets", id]) => backups::remove(&server.backups, id).await,
+        (Method::POST, ["volume-restores"]) => backups::restore_volumes(server, caller, request).await,
         (Method::POST, ["locate", address]) => nodes::locate(cluster, address).await,
         (Method::POST, ["nodes", "confirm-dead"]) => {
             http::reply(200, &EvictionResumed { was_paused: nodes::confirm_dead(&cluster.store).await? })
         }
-        (Method::POST, ["init" | "join" | "restore"]) => {
+        (Method::POST, ["init" | "join" | "restore" | "backup-restore"]) => {
             let why = format!(
                 "this machine is already a member of a cluster, as \"{}\". To leave it, run 'skein node \
                  reset', which deletes this node's copy of the cluster state (save it first with 'skein \

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::access::Authorizer;
 use crate::access::tokens::Tokens;
+use crate::backups::{self, Backups};
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -117,7 +118,10 @@ pub(super) async fn start(
         lifecycle,
     });
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
-    let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential));
+    let (jobs, orders) = backups::jobs::queue();
+    let backups = Arc::new(Backups::new(host.images.clone(), host.runtime.clone(), jobs));
+    let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential, &backups));
+    server.mover.set_fill(backups::restores::fill(backups.clone()));
     let peers = PeerServer {
         cluster: cluster.clone(),
         keyring: keyring.clone(),
@@ -131,21 +135,33 @@ pub(super) async fn start(
         fabric: host.fabric.clone(),
         monitor: monitor.clone(),
         drills: server.drills.clone(),
+        backups: backups.clone(),
+        mover: server.mover.clone(),
     };
 
     spawn(feed_candidates::run(store.clone(), roster.clone(), cluster.me(), suspects.clone()));
     spawn(peer_requests::dispatch(Arc::new(peers), incoming));
     serve_clients(&server, &credential, api)?;
-    spawn(leader::run(keyring.clone(), pings, host.images.clone(), monitor, credential.clone()));
+    spawn(leader::run(
+        keyring.clone(),
+        pings,
+        host.images.clone(),
+        monitor,
+        credential.clone(),
+        backups.clone(),
+    ));
     spawn(crate::monitor::history::report_quorum_losses(cluster.clone()));
     spawn(controllers::run(cluster.clone(), host.objects.clone()));
     spawn(token_secrets::run(host.objects.clone()));
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
+    spawn(node::moves::run(server.mover.clone()));
     spawn(drills::target::run(server.drills.clone()));
     spawn(server.events.clone().record(store.clone()));
     spawn(backup::run(cluster.clone()));
+    spawn(backups::jobs::run(backups.clone(), orders));
+    spawn(backups::pending::run(backups));
     spawn(keyring::keeper::publish(keyring.clone()));
     spawn(members::renewal::run(keyring, credential));
     start_node(host, paths, events);
@@ -181,6 +197,7 @@ fn api_server(
     monitor: &Arc<Monitor>,
     pings: &Arc<Pings>,
     credential: &Credential,
+    backups: &Arc<Backups>,
 ) -> ApiServer {
     let PodHost { cluster, objects, images, runtime, fabric, addresses, lifecycle, .. } = host;
     let access = PodAccess { cluster: cluster.clone(), objects: objects.clone(), runtime: runtime.clone() };
@@ -197,11 +214,13 @@ fn api_server(
         recovery: Arc::new(Recovery::load(cluster.clone())),
         images: images.clone(),
         access: Arc::new(access),
+        mover: Arc::new(node::moves::Mover::new(images.clone(), runtime.clone())),
         events: Default::default(),
         builder: Arc::new(builder),
         monitor: monitor.clone(),
         fabric: fabric.clone(),
         drills: Arc::new(Drills::new(cluster.clone(), runtime.clone(), pings.clone())),
+        backups: backups.clone(),
         passwords: Arc::default(),
         credential: credential.clone(),
         authorizer: Authorizer::new(cluster.store.clone()),

@@ -2,6 +2,8 @@
 //!
 //! Sets the defaults of new volumes and finds unused ones. Claims that were created in other ways are never pruned.
 
+pub mod moves;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,8 +37,8 @@ pub enum Volume {
         /// Volume driver (only 'local').
         #[arg(short, long, value_parser = ["local"])]
         driver: Option<String>,
-        /// Driver option. None is supported.
-        #[arg(short, long, hide = true)]
+        /// Use an NFS export: --opt type=nfs --opt o=addr=SERVER --opt device=:/PATH.
+        #[arg(short, long)]
         opt: Vec<String>,
         /// Namespace to use.
         #[arg(short = 'n', long, default_value = "default")]
@@ -70,7 +72,11 @@ pub enum Volume {
         #[arg(short = 'n', long, default_value = "default")]
         namespace: String,
     },
-    /// Remove volumes and their data.
+    /// Move a volume to another node. Its pods are stopped briefly, and start again there.
+    Move(moves::Move),
+    /// Restore volumes from a backup. Their pods are stopped once the copy is complete, and start again on it.
+    Restore(super::backup::volumes::Restore),
+    /// Remove volumes and their data. The files of an NFS volume stay on the server.
     #[command(visible_alias = "remove")]
     Rm {
         /// Volume names.
@@ -115,12 +121,18 @@ async fn make(
     name: &str,
     sort: &str,
     labels: &[String],
+    options: &api::nfs::DriverOptions,
 ) -> Result<(), CommandError> {
     let mut claim = containers::claim(&names::of_object(name).map_err(CommandError::Usage)?, sort);
     container::labels::store(&mut claim, container::labels::parse(labels));
     claim.set_annotation(NAME, name);
+    api::nfs::request(&mut claim, options).map_err(CommandError::Usage)?;
     match client.ask(Method::POST, &claims(namespace)?, "application/json", claim.to_vec()).await {
         Err(error) if error.code() != Some(409) => Err(error.into()),
+        Err(_) if !options.is_empty() => {
+            api::nfs::check_existing(name, &found(client, namespace, name).await?, options)
+                .map_err(CommandError::Conflict)
+        }
         _ => Ok(()),
     }
 }
@@ -148,7 +160,12 @@ async fn described(client: &Client, claim: &Value) -> Result<Value, CommandError
             .unwrap_or_default(),
         None => Value::Null,
     };
-    Ok(container::inspect::volume(claim, &volume))
+    let (mut described, volume) = (container::inspect::volume(claim, &volume), Object(volume));
+    if let Some(node) = volume.annotation(agent::volumes::MOVING_TO) {
+        let phase = volume.annotation(agent::volumes::MOVE_PHASE);
+        described["Status"] = serde_json::json!({"MovingTo": node, "Phase": phase});
+    }
+    Ok(described)
 }
 
 /// Maps each claim that a pod or workload references to one of its users.
@@ -258,21 +275,22 @@ pub async fn prune(
 impl Volume {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
-            Volume::Create { opt, .. } if !opt.is_empty() => {
-                let why = "--opt is not supported: mount the device or share on the node, and use 'skein run -v DIRECTORY:PATH'";
-                return Err(CommandError::Usage(why.into()));
-            }
-            Volume::Create { name, label, namespace, .. } => {
+            Volume::Create { name, label, opt, namespace, .. } => {
                 let sort = if name.is_some() { NAMED } else { ANONYMOUS };
                 let name =
                     name.unwrap_or_else(|| api::names::generate("volume-", ::agent::clock::random_u64()));
-                make(client, &namespace, &name, sort, &label).await?;
+                make(client, &namespace, &name, sort, &label, &api::nfs::driver_options(&opt)).await?;
                 println!("{name}");
             }
             Volume::Ls { quiet, filter, format, namespace } => {
                 let mut rows = Vec::new();
                 for claim in listed(client, &namespace, &filter).await? {
-                    rows.push(described(client, &claim).await?);
+                    let mut row = described(client, &claim).await?;
+                    if let (None, Some(target)) = (&format, row["Status"]["MovingTo"].as_str()) {
+                        row["Node"] =
+                            format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
+                    }
+                    rows.push(row);
                 }
                 let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
                 output::print(&images::titled(format, TABLE, &rows, &[("NAME", "VOLUME NAME")])?);
@@ -281,6 +299,8 @@ impl Volume {
                 show(&names, format.as_deref(), async |name| described_by(client, &namespace, name).await)
                     .await?;
             }
+            Volume::Restore(command) => command.run(client).await?,
+            Volume::Move(command) => command.run(client).await?,
             Volume::Rm { names, force, namespace } => {
                 let (users, mut failures) = (Users::of(client, &namespace).await?, Vec::new());
                 for name in names {

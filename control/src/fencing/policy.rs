@@ -63,7 +63,7 @@ fn controller(pod: &Object) -> Option<(&'static Kind, &str)> {
     Some((kind, owner.name()))
 }
 
-fn owner<'a>(objects: &'a impl Objects, pod: &Object) -> Option<Cow<'a, Object>> {
+pub fn owner<'a>(objects: &'a impl Objects, pod: &Object) -> Option<Cow<'a, Object>> {
     let (kind, name) = controller(pod)?;
     objects.object(kind, pod.namespace(), name).filter(|owner| Some(owner.uid()) == pod.controller_uid())
 }

@@ -25,6 +25,10 @@ pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Q
             let claim = PersistentVolume::of(object).spec().claim_ref();
             if !claim.name().is_empty() {
                 let key = ObjectKey::new(PersistentVolumeClaim::KIND, claim.namespace(), claim.name());
+                // The end of a move releases the pods that wait for the volume.
+                if cache.pods_claiming(&key).any(|(_, _, pod)| pod.scheduling_class.is_some()) {
+                    queue.insert(Work::Schedule);
+                }
                 queue.insert(Work::Claim(key));
             }
             if PersistentVolume::of(object).status().phase() != VolumePhase::Bound {

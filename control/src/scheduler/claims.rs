@@ -76,8 +76,10 @@ impl<'a> Claims<'a> {
         let (mut taken, mut bindings) = (BTreeSet::new(), Vec::new());
         for state in &self.0 {
             bindings.push(match state {
-                ClaimState::Bound { key, .. } => {
+                ClaimState::Bound { key, volume, .. } => {
                     step.read((*key).clone());
+                    // A move may begin to stop the volume's pods.
+                    step.read(ObjectKey::new(PersistentVolume::KIND, "", volume.name()));
                     continue;
                 }
                 ClaimState::PendingBinding(planned) => (**planned).clone(),
@@ -164,6 +166,9 @@ impl<'a> ClaimState<'a> {
                 .cached(&ObjectKey::new(PersistentVolume::KIND, "", volume))
                 .map(|cached| &cached.object);
             return match found.filter(|volume| matching::is_bound(volume, claim)) {
+                Some(volume) if let Some(node) = directory::held_for(volume) => {
+                    error(&format!("is being moved to node {node}"))
+                }
                 Some(volume) => Ok(ClaimState::Bound { key, claim, volume }),
                 None => error(&format!("is not bound yet: it requests volume \"{volume}\"")),
             };

@@ -1,4 +1,4 @@
-//! Decides whether a running pod would be better placed on another node.
+//! Decides whether a running pod would be better placed on another node, and whether pods can follow their volumes.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use super::affinity::PodRules;
 use super::filter::NodeInfo;
 use super::{Pass, addresses, score};
 use crate::cache::PodRef;
+use crate::key::ObjectKey;
 use crate::step::Context;
 
 /// The one of `targets` that the scheduler would choose for a replacement of this pod, unless it prefers the pod's own node.
@@ -51,4 +52,23 @@ pub fn better_node<'a>(
     };
     let best = nodes[score::best(&nodes.iter().map(inputs).collect::<Vec<_>>())?];
     (best != source).then(|| pass.nodes[best].name)
+}
+
+/// Why the replacements of these pods could not all be scheduled on a node, once the pods are gone and their volumes are there.
+pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: &str) -> Option<String> {
+    let mut pass = Pass::new(cx);
+    let index = *pass.by_name.get(target)?;
+    pods.iter().find_map(|key| {
+        let cached = cx.cached(key)?;
+        let (object, pod, node) = (&cached.object, cached.pod.as_ref()?, &pass.nodes[index]);
+        let mut rules = PodRules::read(&pass, object, pod);
+        if let Some(source) = pass.by_name.get(pod.node.as_str()) {
+            rules.remove(&pass.nodes[*source]);
+        }
+        let reason = (node.rejection_reason(object))
+            .or_else(|| node.insufficient_resources(&pass.loads[index], pod).into_iter().next())
+            .or_else(|| rules.rejection_reason(node).map(String::from));
+        pass.loads[index].add(pod);
+        Some(format!("pod {} does not fit there ({})", object.name(), reason?))
+    })
 }

@@ -59,21 +59,25 @@ pub fn provision(
     let (name, spec) = (format!("pvc-{}", claim.1.uid()), PersistentVolumeClaim::of(claim.1).spec());
     let directory = class.directory().unwrap_or(directory).trim_end_matches('/');
     let path = format!("{directory}/{}", directory_name(&name, claim.1.namespace(), claim.1.name()));
-    let on_node = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
     let volume = json!({
         "metadata": {"name": name, "annotations": {PROVISIONED_BY: class.provisioner()}},
         "spec": {
             "capacity": {"storage": spec.resources().requests().get("storage").map(Amount::json)},
             "accessModes": spec.access_modes().json(), "persistentVolumeReclaimPolicy": class.reclaim_policy().as_str(),
             "storageClassName": class.name, "local": {"path": path},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
+            "nodeAffinity": affinity(node),
         },
     });
     let new = template::complete(cx, PersistentVolume::KIND, "", Object(volume));
     Binding { is_provisioned: true, ..bind(cx, claim, new.key, new.object) }
 }
 
-fn bind(cx: &Context<'_>, claim: (&ObjectKey, &Object), key: ObjectKey, mut volume: Object) -> Binding {
+pub(super) fn bind(
+    cx: &Context<'_>,
+    claim: (&ObjectKey, &Object),
+    key: ObjectKey,
+    mut volume: Object,
+) -> Binding {
     let mut claimed = claim.1.clone();
     PersistentVolumeClaim::edit(&mut claimed).spec().volume_name().set(volume.name());
     PersistentVolume::edit(&mut volume).spec().claim_ref().set_json(json!({
@@ -84,6 +88,12 @@ fn bind(cx: &Context<'_>, claim: (&ObjectKey, &Object), key: ObjectKey, mut volu
     set_phase(&mut volume, VolumePhase::Bound, &rfc3339(cx.now.wall));
     PersistentVolumeClaim::edit(&mut claimed).status().set_json(status(&volume));
     Binding { claim: (claim.0.clone(), claimed), volume: (key, volume), is_provisioned: false }
+}
+
+/// The `nodeAffinity` of a volume on a node.
+pub fn affinity(node: &str) -> Value {
+    let on_node = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [node]}]});
+    json!({"required": {"nodeSelectorTerms": [on_node]}})
 }
 
 /// The status of a claim that is bound to this volume.
@@ -109,6 +119,6 @@ pub fn add_finalizer(object: &mut Object, finalizer: &str) -> bool {
     is_missing
 }
 
-fn directory_name(volume: &str, namespace: &str, claim: &str) -> String {
+pub(super) fn directory_name(volume: &str, namespace: &str, claim: &str) -> String {
     format!("{volume}_{namespace}_{claim}").chars().take(NAME_MAX).collect()
 }

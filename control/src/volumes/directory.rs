@@ -10,6 +10,12 @@ pub const VOLUMES_DIR_ANNOTATION: &str = "skein.dev/volumes";
 /// The finalizer of a volume whose directory exists. The node's agent adds it after creating the directory, and removes both. If
 /// the directory is missing despite the finalizer, the data is lost and it must not be recreated.
 pub const DIRECTORY_FINALIZER: &str = "skein.dev/directory";
+/// The annotation of a volume that is being moved: the target node.
+pub const MOVING_TO: &str = "skein.dev/moving-to";
+/// The annotation with the phase of that move.
+pub const MOVE_PHASE: &str = "skein.dev/move-phase";
+/// The annotation of a volume that waits for its data from a backup.
+pub const RESTORE_ANNOTATION: &str = "skein.dev/restore";
 /// skein's provisioner, and that of k3s, which manifests written for k3s name.
 pub(super) const PROVISIONERS: [&str; 2] = ["skein.dev/local-path", "rancher.io/local-path"];
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -40,4 +46,19 @@ pub fn volume_node(volume: &Object) -> Option<&str> {
         .find(|rule| rule.key() == HOSTNAME && rule.operator() == Operator::In)?
         .values()
         .only()
+}
+
+pub fn is_moving(volume: &Object) -> bool {
+    volume.annotation(MOVING_TO).is_some()
+}
+
+/// The target of a move that has reached the phases in which no pod may start on the volume.
+pub fn held_for(volume: &Object) -> Option<&str> {
+    volume.annotation(MOVING_TO).filter(|_| volume.annotation(MOVE_PHASE) != Some("Copying"))
+}
+
+pub fn clear_move(volume: &mut Object) {
+    for name in [MOVING_TO, MOVE_PHASE] {
+        volume.edit_meta().annotations().key(name).remove();
+    }
 }

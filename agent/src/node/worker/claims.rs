@@ -40,7 +40,7 @@ fn target(name: &str) -> Target<'_> {
     Target { kind: PersistentVolume::KIND, namespace: "", name }
 }
 
-/// A copy of the pod in which each claim is replaced with its volume's host path.
+/// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
 pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
     if containers::is(pod, containers::CONTAINER) {
         let claims = claim_names(pod);
@@ -63,6 +63,7 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             return Err(format!("the device {} is not a hostPath volume", volume.name()));
         }
         let found = found(&view, pod.namespace(), &claim)?;
+        check_present(&found, &claim, Pod::of(pod).spec().node_name())?;
         let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
         if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
             let (namespace, name) = (&other.spec.namespace, &other.spec.name);
@@ -71,11 +72,15 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             ));
         }
         let group = volume_group(pod).filter(|_| is_first && !volume.persistent_volume_claim().read_only());
-        let path = prepare(objects, &found, group.map(|group| (group, scope)))
-            .await
-            .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?;
+        let source = match super::volumes::of_nfs_volume(volume.name(), &found) {
+            Some(source) => source,
+            None => prepare(objects, &found, group.map(|group| (group, scope)))
+                .await
+                .map(|path| json!({"name": volume.name(), "hostPath": path}))
+                .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?,
+        };
         if let Some(mut item) = Pod::edit(&mut located).spec().volumes().items().nth(index) {
-            item.set_json(json!({"name": volume.name(), "hostPath": path}));
+            item.set_json(source);
         }
         if volume.persistent_volume_claim().read_only() {
             mount_read_only(&mut located, volume.name());
@@ -115,8 +120,19 @@ fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
     volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" is not bound yet"))
 }
 
+/// Fails if a move has taken the volume from this node, or is about to.
+fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String> {
+    if let Some(target) = directory::held_for(volume) {
+        return Err(format!("persistentvolumeclaim \"{claim}\" is being moved to node {target}"));
+    }
+    match directory::volume_node(volume).filter(|_| directory::provisioned_path(volume).is_some()) {
+        Some(own) if own != node => Err(format!("persistentvolumeclaim \"{claim}\" is on node {own}")),
+        _ => Ok(()),
+    }
+}
+
 /// Whether a pod on this node mounts the claim, or its object is unknown.
-fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str) -> bool {
+pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str) -> bool {
     let mounts = |pod: Object| claim_names(&pod).iter().any(|name| name == claim);
     state.spec.namespace == namespace && super::replaced::saved(runtime, &state.spec.uid).is_none_or(mounts)
 }
@@ -145,7 +161,7 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
     let spec = PersistentVolume::of(volume).spec();
     if spec.csi().exists() {
         return Err(
-            "this release cannot mount csi volumes: use a hostPath or local volume, or the class local-path"
+            "this release cannot mount csi volumes: use a hostPath, local or nfs volume, or the class local-path"
                 .into(),
         );
     }
@@ -158,6 +174,9 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
     let own = path.clone();
     let made = clock::blocking(move || create_directory(Path::new(&own), is_new, group)).await;
     made.map_err(|error| error.to_string())?.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound if volume.annotation(directory::RESTORE_ANNOTATION).is_some() => {
+            "waiting for its data to be restored from a backup".into()
+        }
         io::ErrorKind::NotFound => format!("{path} does not exist: mount its disk or restore it from a backup. Deleting the claim abandons its data"),
         _ => format!("{path}: {error}"),
     })?;
@@ -170,7 +189,7 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
 }
 
 /// A new directory is writable by all, like an emptyDir. Its files belong to the pod's group, if it has one.
-fn create_directory(path: &Path, is_new: bool, group: Option<(u32, Scope)>) -> io::Result<()> {
+pub fn create_directory(path: &Path, is_new: bool, group: Option<(u32, Scope)>) -> io::Result<()> {
     if is_new {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
@@ -249,7 +268,7 @@ async fn remove_all(cluster: &Cluster, objects: &Objects) -> bool {
 }
 
 /// Fails if a file system is mounted inside the volume.
-fn remove(path: &Path) -> io::Result<()> {
+pub fn remove(path: &Path) -> io::Result<()> {
     if let Some(point) = runtime::mount_points_below(path)?.first() {
         let point = point.display();
         return Err(io::Error::other(format!("a file system is mounted at {point}: unmount it")));

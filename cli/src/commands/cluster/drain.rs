@@ -10,6 +10,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::client::Client;
+use crate::commands::volume::moves;
 use crate::commands::{CommandError, durations, resources};
 use crate::output;
 
@@ -56,6 +57,9 @@ pub struct Options {
     /// Do not wait until the node's images are copied to other nodes.
     #[arg(long)]
     skip_images: bool,
+    /// Move the node's volumes to nodes on which their pods fit.
+    #[arg(long)]
+    move_volumes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -127,8 +131,25 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         _ => Duration::from_secs(seconds).saturating_sub(Duration::from_millis(clock::millis() - began)),
     };
     let seconds = options.timeout.unwrap_or(0);
+    let move_volumes = async |skips_refused| {
+        let all = tokio::time::timeout(left(seconds), moves::move_all(client, name, skips_refused)).await;
+        all.map_err(|_| {
+            CommandError::Timeout(format!(
+                "draining \"{name}\" timed out after {seconds} s: a volume is still being moved. Run the command again to continue"
+            ))
+        })?
+    };
+    // Before the node is cordoned, so that the pods of a failed move can start there again.
+    if options.move_volumes {
+        move_volumes(options.force).await?;
+    }
     let evicted = tokio::time::timeout(left(seconds), evict_pods(client, name, options.force)).await;
     let moved = evicted.map_err(|_| timed_out(seconds, "pods are still running on the node"))??;
+    // New volumes, and those of the pods that --force has deleted.
+    if options.move_volumes {
+        move_volumes(false).await?;
+    }
+    moves::warn_about_remaining(client, name).await;
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
             Some(seconds) => (seconds, left(seconds)),

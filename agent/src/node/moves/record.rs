@@ -1,0 +1,114 @@
+//! Writes a move's record, in one transaction with its PersistentVolumes, and reports its phases as events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::skein_v1::{MovePhase, VolumeMove};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
+use api::{Object, keys};
+use control::moves;
+use raft_store::View;
+use tracing::info;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::objects::write_error;
+use crate::store::{TransactError, TransactionBuilder, shared_object};
+
+/// How long clients can still read the result of a closed move.
+const KEPT: Duration = Duration::from_secs(600);
+const RETRY: Duration = Duration::from_millis(100);
+
+pub fn object(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
+    shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
+}
+
+pub fn contended() -> ApiError {
+    ApiError::Unavailable("the volume kept changing during the request: try again".into())
+}
+
+/// Replaces the record that `view` has. Returns `false` if that, or one of its volumes, has changed since.
+pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> Result<bool, ApiError> {
+    let (key, value) = (moves::key(&record.id), serde_json::to_vec(record).unwrap_or_default());
+    let mut plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
+    plan = if record.is_closed { plan.put_for(&key, value, KEPT) } else { plan.put(&key, value) };
+    // Once a move has ended, its volumes may belong to the next one.
+    let is_new_phase = moves::get(view, &record.id).is_none_or(|before| before.phase != record.phase);
+    let mut reports = Vec::new();
+    for moved in record.volumes.iter().filter(|_| is_new_phase) {
+        let key = keys::object(PersistentVolume::KIND, "", &moved.volume);
+        plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
+        if let Some(old) = object(view, PersistentVolume::KIND, "", &moved.volume) {
+            let mut new = moves::apply(record, moved, &old).without_resource_version();
+            api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::wall());
+            plan = plan.put(&key, new.to_vec());
+        }
+        let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);
+        reports.extend(claim.and_then(|claim| report(view, record, &claim)));
+    }
+    // The caller is interrupted as soon as the change is visible, which must not lose the events.
+    let (cluster, id, phase) = (cluster.clone(), record.id.clone(), record.phase);
+    let written = clock::spawn(async move {
+        cluster.store.transact(plan.build(), None).await?;
+        if is_new_phase {
+            info!(id, ?phase, "a volume move has entered a new phase");
+        }
+        reports.into_iter().for_each(|report| report.send_later(&cluster));
+        Ok(())
+    });
+    match written.await.map_err(|error| ApiError::Internal(error.to_string()))? {
+        Ok(()) => Ok(true),
+        Err(TransactError::CompareFailed { .. }) => Ok(false),
+        Err(error) => Err(write_error(error)),
+    }
+}
+
+/// Replaces `before` with `after`, retrying until the outcome is known. Returns whether `after` is stored.
+pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: VolumeMove) -> bool {
+    loop {
+        if let Some(view) = cluster.store.linearizable().await {
+            match moves::get(&view, &before.id) {
+                Some(stored) if stored == *before => {}
+                stored => return stored == Some(after),
+            }
+            let obstacle = (after.phase == MovePhase::Moved && before.phase != after.phase)
+                .then(|| moves::obstacle(&view, before))
+                .flatten();
+            if let Some(reason) = obstacle {
+                after = moves::failed(before, &reason);
+            }
+            if write(cluster, &view, &after).await == Ok(true) {
+                return true;
+            }
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+fn report(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
+    let VolumeMove { from, to, reason, .. } = record;
+    let normal = |name, text: String| Some(Report::normal(PersistentVolumeClaim::KIND, claim, name, &text));
+    match (record.phase, record.origin.is_some()) {
+        (MovePhase::Copying, false) => normal("Moving", format!("Copying the volume from {from} to {to}")),
+        (MovePhase::Copying, true) => normal("Restoring", format!("Restoring the volume on {to}")),
+        (MovePhase::Stopping, _) => normal("StoppingPods", "Stopping the pods that use the volume".into()),
+        (MovePhase::Finishing, _) => None,
+        (MovePhase::Moved, false) => normal("Moved", format!("Moved the volume from {from} to {to}")),
+        (MovePhase::Moved, true) => normal("Restored", format!("Restored the volume on {to}")),
+        (MovePhase::Failed, is_restore) => {
+            let node = object(view, Node::KIND, "", from);
+            let hint = match node.is_some_and(|node| Node::of(&node).spec().unschedulable()) {
+                true => ", which is cordoned: stopped pods start again once it is uncordoned",
+                false => "",
+            };
+            let (name, text) = (
+                if is_restore { "RestoreFailed" } else { "MoveFailed" },
+                format!("{reason}. The volume is unchanged on {from}{hint}"),
+            );
+            Some(Report::warning(PersistentVolumeClaim::KIND, claim, name, &text))
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The part of a move on the node that has the volumes: serves their files, and stops the pods that use them.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use api::errors::ApiError;
+use api::skein_v1::{MovedVolume, VolumeMove};
+use api::typed::{PersistentVolume, Pod};
+use control::directory::DIRECTORY_FINALIZER;
+use control::moves::{self, STOP_MARGIN_MS, STOPPED_PATIENCE_MS};
+use quinn::{RecvStream, SendStream};
+use raft_store::{NodeId, View};
+use runtime::state::ContainerStatus;
+use tokio::sync::watch;
+
+use super::record::object;
+use super::{Mover, stream, tree};
+use crate::clock;
+use crate::node::disks;
+use crate::node::worker::{claims, plan};
+use crate::objects::Target;
+use crate::objects::delete::DeleteOptions;
+
+/// The interval between checks whether the pods have stopped.
+const POLL: Duration = Duration::from_millis(25);
+/// With less free space, the journal of the copy is kept in memory.
+const MIN_SCRATCH_BYTES: u64 = 256 << 20;
+
+/// Answers `Request::CopyVolume`.
+pub async fn serve(
+    mover: &Mover,
+    from: NodeId,
+    id: &str,
+    volume: &str,
+    send: SendStream,
+    receive: RecvStream,
+) {
+    let config = &mover.cluster.config;
+    // The target tries again if the stream just ends.
+    let Some(view) = mover.cluster.store.linearizable().await else { return };
+    let located = locate(mover, &view, from, id, volume);
+    let (data, run) = (config.data.clone(), config.run.clone());
+    let (_running, stop) = watch::channel(());
+    let channel = stream::channel(send, receive, stop);
+    let served = clock::blocking(move || {
+        let scratch = if disks::reserve_and_free(&data).1 >= MIN_SCRATCH_BYTES { data } else { run };
+        let root = located.and_then(|(path, is_new)| {
+            open(Path::new(&path), is_new)
+                .map_err(|error| format!("cannot read {path} on the source: {error}"))
+        });
+        tree::serve(channel, root, &scratch, tree::SETTLE);
+    });
+    let _ = served.await;
+}
+
+/// The directory that a node may copy, and whether no pod has used it yet.
+fn locate(
+    mover: &Mover,
+    view: &View,
+    peer: NodeId,
+    id: &str,
+    volume: &str,
+) -> Result<(String, bool), String> {
+    let (cluster, refused) = (&mover.cluster, "the source has no such move in progress");
+    let record = moves::get(view, id).filter(|record| {
+        let is_target = cluster.roster.get(peer).is_some_and(|member| member.name == record.to);
+        is_target && record.from == cluster.name() && !record.phase.has_ended()
+    });
+    let moved = record.ok_or(refused)?.volumes.into_iter().find(|moved| moved.volume == volume);
+    let stored = object(view, PersistentVolume::KIND, "", volume).ok_or(refused)?;
+    Ok((moved.ok_or(refused)?.from_path, !stored.finalizers().contains(&DIRECTORY_FINALIZER)))
+}
+
+fn open(path: &Path, is_new: bool) -> io::Result<File> {
+    claims::create_directory(path, is_new && !path.exists(), None)?;
+    File::open(path)
+}
+
+/// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,
+/// because this node has seen the phase.
+pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String> {
+    let (began, mut longest_grace_ms) = (clock::millis(), 0);
+    loop {
+        let (view, waited) = (mover.cluster.store.view(), clock::millis() - began);
+        if let Some(reason) = moves::obstacle(&view, record) {
+            return Err(reason);
+        }
+        for pod in moves::users(&view, record) {
+            let seconds = Pod::of(&pod).spec().termination_grace_period_seconds().unwrap_or(0);
+            longest_grace_ms = longest_grace_ms.max(seconds.unsigned_abs().saturating_mul(1000));
+        }
+        match delete_users(mover, &view, record, false).await {
+            Err(reason) if waited > STOPPED_PATIENCE_MS => return Err(reason),
+            Ok(0) if record.abandons_source || !is_in_use(mover, record).await => return Ok(()),
+            _ if waited > longest_grace_ms.saturating_add(STOP_MARGIN_MS) => {
+                return Err(format!("the pods on {} did not stop in time", record.from));
+            }
+            _ => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+/// Returns the number of pods that were still to be deleted.
+pub async fn delete_users(
+    mover: &Mover,
+    view: &View,
+    record: &VolumeMove,
+    dry_run: bool,
+) -> Result<usize, String> {
+    let pods = moves::to_stop(view, record);
+    for pod in &pods {
+        let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+        let (uid, evicts) = (Some(pod.uid().into()), record.respects_budgets);
+        match mover
+            .objects
+            .delete(target, &DeleteOptions { uid, evicts, dry_run, ..Default::default() })
+            .await
+        {
+            Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
+            Err(ApiError::Disruption(detail)) => {
+                return Err(format!("a disruption budget protects pod {}: {detail}", pod.name()));
+            }
+            Err(error) => return Err(format!("cannot delete pod {}: {error}", pod.name())),
+        }
+    }
+    Ok(pods.len())
+}
+
+/// Whether a pod on this node has a container on the volumes, or may be about to start one.
+pub async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
+    let here = mover.runtime.pods().await;
+    let view = mover.cluster.store.view();
+    here.iter().any(|state| {
+        let stored = object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
+        let stored = stored.filter(|pod| pod.uid() == state.spec.uid.as_str());
+        let has_ended = stored.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
+        let is_active = state.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+            || (state.sandboxed && !state.released && !has_ended);
+        let may_use =
+            |moved: &MovedVolume| claims::may_use(&mover.runtime, state, &record.namespace, &moved.claim);
+        is_active
+            && stored.map_or_else(|| record.volumes.iter().any(may_use), |pod| moves::mounts(record, &pod))
+    })
+}

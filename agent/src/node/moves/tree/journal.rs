@@ -1,0 +1,58 @@
+//! Remembers which version of each file the previous pass has sent.
+//!
+//! Passes visit paths in the same order, so the record is an unnamed file that one pass writes and the next one
+//! reads. It is only an optimization: after an error, files are sent again.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::path::Path;
+
+#[derive(Default)]
+pub struct Journal {
+    previous: Option<BufReader<File>>,
+    /// The last entry that was read.
+    path: Vec<u8>,
+    stamp: u128,
+    next: Option<BufWriter<File>>,
+}
+
+impl Journal {
+    /// The journal of the following pass, which is written to `directory` if there is one.
+    pub fn turn(self, directory: Option<&Path>) -> Journal {
+        let written = self.next.and_then(|writer| writer.into_inner().ok());
+        Journal {
+            previous: written.and_then(|mut file| file.rewind().is_ok().then(|| BufReader::new(file))),
+            next: directory.and_then(|directory| tempfile::tempfile_in(directory).ok()).map(BufWriter::new),
+            ..Journal::default()
+        }
+    }
+
+    /// Whether the previous pass sent this version. Paths must be given in ascending order.
+    pub fn has(&mut self, path: &[u8], stamp: u128) -> bool {
+        while self.path.as_slice() < path {
+            if self.read().is_err() {
+                self.previous = None;
+                return false;
+            }
+        }
+        self.path == path && self.stamp == stamp
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        let reader = self.previous.as_mut().ok_or(io::ErrorKind::UnexpectedEof)?;
+        let (mut length, mut stamp) = ([0; 4], [0; 16]);
+        reader.read_exact(&mut length)?;
+        reader.read_exact(&mut stamp)?;
+        let mut path = vec![0; u32::from_le_bytes(length) as usize];
+        reader.read_exact(&mut path)?;
+        (self.path, self.stamp) = (path, u128::from_le_bytes(stamp));
+        Ok(())
+    }
+
+    pub fn record(&mut self, path: &[u8], stamp: u128) {
+        let entry = [&(path.len() as u32).to_le_bytes()[..], &stamp.to_le_bytes(), path].concat();
+        if self.next.as_mut().is_some_and(|writer| writer.write_all(&entry).is_err()) {
+            self.next = None;
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The target's side of a copy: requests passes, and applies them to a directory that nothing else writes to.
+//!
+//! Every name is validated, so a message cannot reach outside that directory.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::num::NonZeroU64;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, openat};
+use nix::sys::stat::{
+    FchmodatFlags, FileStat, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, futimens, mkdirat, mknodat,
+    utimensat,
+};
+use nix::sys::statvfs::fstatvfs;
+use nix::sys::time::TimeSpec;
+use nix::unistd::{UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
+use rustix::fs::{Advice, FallocateFlags};
+use xattr::FileExt;
+
+use super::{CHUNK, Channel, CopyError, Message, Meta, Summary, WINDOW};
+use super::{check_depth, hashes, joined, kind, links, lost, names, open, path_in, status, survey};
+use super::{unexpected, xattr_names};
+
+/// The bytes after which the free space is checked and writeback is started.
+const BATCH: u64 = 4 << 20;
+/// What an entry is assumed to take on disk.
+const ENTRY_BYTES: u64 = 4096;
+
+/// The work of the current pass, for display.
+#[derive(Debug, Default)]
+pub struct Progress {
+    pub bytes: AtomicU64,
+    pub total_bytes: AtomicU64,
+    pub files: AtomicU64,
+    pub total_files: AtomicU64,
+}
+
+pub struct Receiver {
+    channel: Channel,
+    root: File,
+    /// The bytes that must stay free on the disk.
+    reserve: u64,
+    progress: Arc<Progress>,
+    unchecked_bytes: u64,
+    buffer: Vec<u8>,
+}
+
+fn is_valid(name: &[u8]) -> bool {
+    !matches!(name, b"" | b"." | b"..") && !name.iter().any(|byte| matches!(byte, b'/' | 0))
+}
+
+fn remove(parent: &File, name: &[u8]) -> io::Result<()> {
+    match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
+        Err(Errno::EISDIR) => fs::remove_dir_all(path_in(parent, name)),
+        removed => Ok(removed?),
+    }
+}
+
+fn size(bytes: u64) -> String {
+    api::tables::bytes(i64::try_from(bytes).unwrap_or(i64::MAX))
+}
+
+impl Receiver {
+    pub fn new(channel: Channel, root: File, reserve: u64, progress: Arc<Progress>) -> Receiver {
+        Receiver { channel, root, reserve, progress, unchecked_bytes: 0, buffer: vec![0; CHUNK] }
+    }
+
+    /// The summaries of the source and of the copy, which are computed at the same time.
+    pub fn survey(&mut self) -> Result<(Summary, Summary), CopyError> {
+        self.channel.send_now(&Message::Survey)?;
+        let own = survey(&self.root)?;
+        let Message::Summary(source) = self.channel.receive()? else { return Err(unexpected()) };
+        Ok((source, own))
+    }
+
+    /// Fails unless this many more bytes fit on the disk.
+    pub fn check_space(&self, needed: u64) -> Result<(), CopyError> {
+        let disk = fstatvfs(&self.root)?;
+        let free = disk.blocks_available() * disk.fragment_size();
+        if free >= needed.saturating_add(self.reserve) {
+            return Ok(());
+        }
+        let (needed, free, reserve) = (size(needed), size(free), size(self.reserve));
+        Err(CopyError::Failed(format!(
+            "not enough disk space on the target: {free} is free, and the copy needs at least {needed} more, plus a reserve of {reserve}"
+        )))
+    }
+
+    /// Copies what has changed, and syncs it to disk.
+    pub fn pass(&mut self, is_final: bool) -> Result<(), CopyError> {
+        self.channel.send_now(&Message::Pass { is_final })?;
+        let root = self.root.try_clone()?;
+        self.directory(&root, b"", 0).map_err(|error| error.at(b""))?;
+        Ok(nix::unistd::syncfs(&root)?)
+    }
+
+    fn account(&mut self, bytes: u64) -> Result<(), CopyError> {
+        self.unchecked_bytes += bytes;
+        if self.unchecked_bytes < BATCH {
+            return Ok(());
+        }
+        self.unchecked_bytes = 0;
+        self.check_space(BATCH)
+    }
+
+    fn directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
+        check_depth(depth)?;
+        let (mut old, mut last) = (names(directory)?.into_iter().peekable(), Vec::new());
+        loop {
+            let message = self.channel.receive()?;
+            let name = match &message {
+                Message::Keep(name) | Message::Enter(name) => name,
+                Message::File { name, .. } | Message::Special { name, .. } | Message::Link { name, .. } => {
+                    name
+                }
+                Message::Leave(meta) => {
+                    old.try_for_each(|name| remove(directory, &name))?;
+                    return Ok(meta.apply(directory)?);
+                }
+                _ => return Err(unexpected()),
+            };
+            if !is_valid(name) || *name <= last {
+                return Err(unexpected());
+            }
+            last.clone_from(name);
+            while let Some(gone) = old.next_if(|old| **old < *last) {
+                remove(directory, &gone)?;
+            }
+            let (exists, path) = (old.next_if(|old| **old == *last).is_some(), joined(path, name));
+            self.entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
+        }
+    }
+
+    fn entry(
+        &mut self,
+        parent: &File,
+        message: Message,
+        exists: bool,
+        path: &[u8],
+        depth: usize,
+    ) -> Result<(), CopyError> {
+        let old = |name: &[u8]| exists.then(|| status(parent, name)).transpose();
+        let clear = |name: &[u8]| if exists { remove(parent, name) } else { Ok(()) };
+        self.account(ENTRY_BYTES)?;
+        match message {
+            Message::Keep(_) if exists => {}
+            Message::Keep(_) => return Err(io::Error::other("it was removed from the copy").into()),
+            Message::Enter(name) => {
+                if old(&name)?.is_none_or(|old| kind(old.st_mode) != SFlag::S_IFDIR) {
+                    clear(&name)?;
+                    mkdirat(parent, &*name, Mode::S_IRWXU)?;
+                }
+                return self.directory(&open(parent, &name, OFlag::O_DIRECTORY)?, path, depth + 1);
+            }
+            Message::File { name, size, is_delta } => {
+                // The file's other names may no longer share its content at the source.
+                let is_alone = |old: FileStat| kind(old.st_mode) == SFlag::S_IFREG && links(&old) == 1;
+                let is_new = !is_delta || !old(&name)?.is_some_and(is_alone);
+                let file = if is_new {
+                    clear(&name)?;
+                    let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+                    File::from(openat(parent, &*name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?)
+                } else {
+                    let file = open(parent, &name, OFlag::O_RDWR)?;
+                    file.set_len(size)?;
+                    file
+                };
+                self.content(&file, size, is_new)?;
+            }
+            Message::Special { name, target, device, meta } => {
+                clear(&name)?;
+                match kind(meta.mode) {
+                    SFlag::S_IFLNK => symlinkat(&*target, parent, &*name)?,
+                    other => mknodat(parent, &*name, other, Mode::empty(), device)?,
+                }
+                meta.apply_at(parent, &name)?;
+            }
+            Message::Link { name, first } => {
+                let (directory, first) = self.parent_of(&first)?;
+                let inode = status(&directory, first)?.st_ino;
+                if old(&name)?.is_none_or(|old| old.st_ino != inode) {
+                    clear(&name)?;
+                    linkat(&directory, first, parent, &*name, AtFlags::empty())?;
+                }
+            }
+            _ => return Err(unexpected()),
+        }
+        self.progress.files.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    /// The directory of an earlier entry, and its name.
+    fn parent_of<'a>(&self, path: &'a [u8]) -> Result<(File, &'a [u8]), CopyError> {
+        let mut parts = path.split(|byte| *byte == 0);
+        if !parts.clone().all(is_valid) {
+            return Err(unexpected());
+        }
+        let name = parts.next_back().unwrap_or_default();
+        let enter = |parent: File, name| open(&parent, name, OFlag::O_DIRECTORY);
+        Ok((parts.try_fold(self.root.try_clone()?, enter)?, name))
+    }
+
+    fn content(&mut self, file: &File, size: u64, is_new: bool) -> Result<(), CopyError> {
+        let end_of = |offset: u64, length| offset.checked_add(length).filter(|end| *end <= size);
+        let (mut written, mut flushed) = (0, 0);
+        loop {
+            match self.channel.receive()? {
+                Message::Data { offset, length } => {
+                    written = end_of(offset, length.into()).ok_or_else(unexpected)?;
+                    self.account(length.into())?;
+                    let bytes = self.buffer.get_mut(..length as usize).ok_or_else(unexpected)?;
+                    self.channel.input.read_exact(bytes).map_err(lost)?;
+                    file.write_all_at(bytes, offset)?;
+                    self.progress.bytes.fetch_add(length.into(), Relaxed);
+                    // This starts the writeback. A large backlog would delay the store's syncs on the same disk.
+                    if is_new && written >= flushed + BATCH {
+                        let length = NonZeroU64::new(written - flushed);
+                        let _ = rustix::fs::fadvise(file, flushed, length, Advice::DontNeed);
+                        flushed = written;
+                    }
+                }
+                Message::Hole { .. } if is_new => {}
+                Message::Hole { offset, length } => {
+                    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+                    rustix::fs::fallocate(file, flags, offset, length).map_err(io::Error::from)?;
+                }
+                Message::Compare { offset, length } if length <= WINDOW => {
+                    let end = end_of(offset, length).ok_or_else(unexpected)?;
+                    let own = if is_new { Vec::new() } else { hashes(file, offset, end, &mut self.buffer)? };
+                    self.channel.send_now(&Message::Hashes(own))?;
+                }
+                Message::Close(meta) => {
+                    if is_new && written < size {
+                        file.set_len(size)?;
+                    }
+                    return Ok(meta.apply(file)?);
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+    }
+}
+
+impl Meta {
+    /// The owner comes first, because changing it clears setuid bits and capabilities.
+    fn apply(&self, file: &File) -> io::Result<()> {
+        fchown(file, Some(self.owner.0.into()), Some(self.owner.1.into()))?;
+        self.stale(xattr_names(file.list_xattr())?).try_for_each(|name| file.remove_xattr(name))?;
+        self.xattrs.iter().try_for_each(|(name, value)| file.set_xattr(OsStr::from_bytes(name), value))?;
+        fchmod(file, Mode::from_bits_truncate(self.mode))?;
+        let [accessed, modified] = self.times();
+        Ok(futimens(file, &accessed, &modified)?)
+    }
+
+    /// For an entry that was just created with this type, and cannot be opened.
+    fn apply_at(&self, parent: &File, name: &[u8]) -> io::Result<()> {
+        let ((user, group), path) = (self.owner, path_in(parent, name));
+        fchownat(parent, name, Some(user.into()), Some(group.into()), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        self.stale(xattr_names(xattr::list(&path))?).try_for_each(|name| xattr::remove(&path, name))?;
+        self.xattrs.iter().try_for_each(|(name, value)| xattr::set(&path, OsStr::from_bytes(name), value))?;
+        if kind(self.mode) != SFlag::S_IFLNK {
+            fchmodat(parent, name, Mode::from_bits_truncate(self.mode), FchmodatFlags::FollowSymlink)?;
+        }
+        let [accessed, modified] = self.times();
+        Ok(utimensat(parent, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
+    }
+
+    /// The attributes that the source does not have, such as an inherited ACL.
+    fn stale(&self, present: Vec<OsString>) -> impl Iterator<Item = OsString> {
+        present.into_iter().filter(|name| !self.xattrs.iter().any(|(own, _)| own == name.as_bytes()))
+    }
+
+    fn times(&self) -> [TimeSpec; 2] {
+        [self.accessed, self.modified].map(|(seconds, nanoseconds)| TimeSpec::new(seconds, nanoseconds))
+    }
+}

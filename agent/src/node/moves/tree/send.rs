@@ -1,0 +1,243 @@
+//! The source's side of a copy: walks a tree that containers may be changing, and sends what has changed.
+//!
+//! A file is skipped only if its inode and change time are those that the previous pass sent. A container
+//! cannot set either. Two kinds of writes leave the change time alone, and are covered separately: one in the
+//! same clock tick as an earlier write ([`SETTLE`]), and one to a mapped page that is dirty already (each pass
+//! first writes back all dirty pages).
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::fcntl::{OFlag, readlinkat};
+use nix::sys::stat::{FileStat, SFlag, fstat};
+use nix::sys::statfs::{self, fstatfs};
+use rustix::fs::SeekFrom;
+use twox_hash::XxHash3_128;
+use xattr::FileExt;
+
+use super::journal::Journal;
+use super::{BLOCK, CHUNK, Channel, CopyError, Message, Meta, WINDOW};
+use super::{check_depth, hashes, if_present, joined, kind, links, lost, names, next_data, open, path_in};
+use super::{read_at, status, survey, unexpected, xattr_names};
+use crate::clock;
+use crate::mesh::wire;
+
+/// A file that changed less than this before a pass began is sent again by the next one.
+pub const SETTLE: Duration = Duration::from_secs(2);
+/// Smaller files are sent whole, which saves a round trip.
+const MIN_DELTA: u64 = 1 << 20;
+
+struct Sender {
+    channel: Channel,
+    journal: Journal,
+    /// Unix nanoseconds. Only older change times are recorded.
+    settled_before: i128,
+    /// For each device and inode with more names to come: the first path, and their number.
+    linked: HashMap<(u64, u64), (Vec<u8>, u64)>,
+    buffer: Vec<u8>,
+}
+
+/// Answers the receiver until the stream ends. The journal is kept in `scratch`.
+pub fn serve(channel: Channel, root: Result<File, String>, scratch: &Path, settle: Duration) {
+    let (journal, linked) = Default::default();
+    let mut sender = Sender { channel, journal, settled_before: 0, linked, buffer: vec![0; CHUNK] };
+    let served = root.map_err(CopyError::Failed).and_then(|root| sender.answer(&root, scratch, settle));
+    if let Err(CopyError::Failed(why)) = served.map_err(|error| error.at(b"")) {
+        let _ = sender.channel.send_now(&Message::Failed(why));
+    }
+}
+
+/// Whether a write to a clean mapped page updates the change time. On tmpfs, for example, it does not.
+pub(super) fn reports_mapped_writes(root: &File) -> bool {
+    // nix does not define this one for musl.
+    let xfs = statfs::FsType(0x5846_5342);
+    let known = [statfs::EXT4_SUPER_MAGIC, xfs, statfs::BTRFS_SUPER_MAGIC, statfs::F2FS_SUPER_MAGIC];
+    fstatfs(root).is_ok_and(|found| known.contains(&found.filesystem_type()))
+}
+
+fn stamp(stat: &FileStat) -> u128 {
+    let times = (stat.st_ctime, stat.st_ctime_nsec, stat.st_mtime, stat.st_mtime_nsec);
+    XxHash3_128::oneshot(&wire::encode(&(stat.st_dev, stat.st_ino, stat.st_size, times)))
+}
+
+fn meta(
+    stat: &FileStat,
+    listed: io::Result<xattr::XAttrs>,
+    get: impl Fn(&OsString) -> io::Result<Option<Vec<u8>>>,
+) -> io::Result<Meta> {
+    let mut xattrs = Vec::new();
+    for name in xattr_names(listed)? {
+        xattrs.extend(get(&name)?.map(|value| (name.into_vec(), value)));
+    }
+    Ok(Meta {
+        mode: stat.st_mode,
+        owner: (stat.st_uid, stat.st_gid),
+        accessed: (stat.st_atime, stat.st_atime_nsec),
+        modified: (stat.st_mtime, stat.st_mtime_nsec),
+        xattrs,
+    })
+}
+
+fn meta_of(file: &File, stat: &FileStat) -> io::Result<Meta> {
+    meta(stat, file.list_xattr(), |name| file.get_xattr(name))
+}
+
+impl Sender {
+    fn answer(&mut self, root: &File, scratch: &Path, settle: Duration) -> Result<(), CopyError> {
+        loop {
+            match self.channel.receive()? {
+                Message::Survey => self.channel.send(&Message::Summary(survey(root)?))?,
+                Message::Pass { is_final } => {
+                    self.settled_before = clock::wall().as_nanosecond() - settle.as_nanos() as i128;
+                    let keeps_journal = !is_final && reports_mapped_writes(root);
+                    if keeps_journal {
+                        nix::unistd::syncfs(root)?;
+                    }
+                    self.journal = std::mem::take(&mut self.journal).turn(keeps_journal.then_some(scratch));
+                    self.linked = HashMap::new();
+                    self.directory(root, b"", 0)?;
+                }
+                _ => return Err(unexpected()),
+            }
+            self.channel.output.flush().map_err(lost)?;
+        }
+    }
+
+    fn directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
+        check_depth(depth)?;
+        let meta = meta_of(directory, &fstat(directory)?)?;
+        for name in names(directory)? {
+            let path = joined(path, &name);
+            self.entry(directory, &name, &path, depth).map_err(|error| error.at(&path))?;
+        }
+        self.channel.send(&Message::Leave(meta))
+    }
+
+    /// Sends nothing for an entry that has vanished.
+    fn entry(&mut self, parent: &File, name: &[u8], path: &[u8], depth: usize) -> Result<(), CopyError> {
+        let Some(mut stat) = if_present(status(parent, name))? else { return Ok(()) };
+        if kind(stat.st_mode) == SFlag::S_IFDIR {
+            let Some(child) = if_present(open(parent, name, OFlag::O_DIRECTORY))? else { return Ok(()) };
+            self.channel.send(&Message::Enter(name.into()))?;
+            return self.directory(&child, path, depth + 1);
+        }
+        let inode = (stat.st_dev, stat.st_ino);
+        if let Some((first, left)) = self.linked.remove(&inode) {
+            self.channel.send(&Message::Link { name: name.into(), first: first.clone() })?;
+            self.linked.extend((left > 1).then_some((inode, (first, left - 1))));
+            return Ok(());
+        }
+        if self.journal.has(path, stamp(&stat)) {
+            self.channel.send(&Message::Keep(name.into()))?;
+        } else {
+            // Opening it for reading could open a device that has just taken its place.
+            let Some(handle) = if_present(open(parent, name, OFlag::O_PATH))? else { return Ok(()) };
+            stat = fstat(&handle)?;
+            match kind(stat.st_mode) {
+                SFlag::S_IFDIR => return Ok(()),
+                SFlag::S_IFREG => self.file(&handle, name, &stat)?,
+                _ => match special(parent, name, &handle, &stat) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                    message => self.channel.send(&message?)?,
+                },
+            }
+        }
+        if i128::from(stat.st_ctime) * 1_000_000_000 + i128::from(stat.st_ctime_nsec) < self.settled_before {
+            self.journal.record(path, stamp(&stat));
+        }
+        if links(&stat) > 1 {
+            self.linked.insert((stat.st_dev, stat.st_ino), (path.into(), links(&stat) - 1));
+        }
+        Ok(())
+    }
+
+    fn file(&mut self, handle: &File, name: &[u8], stat: &FileStat) -> Result<(), CopyError> {
+        let path = format!("/proc/self/fd/{}", handle.as_raw_fd());
+        let file = OpenOptions::new().read(true).custom_flags(OFlag::O_NOATIME.bits()).open(path)?;
+        let size = stat.st_size.unsigned_abs();
+        let is_delta = size >= MIN_DELTA;
+        self.channel.send(&Message::File { name: name.into(), size, is_delta })?;
+        match is_delta {
+            true => self.delta(&file, size)?,
+            false if stat.st_blocks * 512 >= stat.st_size => self.data(&file, 0, size)?,
+            false => self.range(&file, 0, size, false)?,
+        }
+        self.channel.send(&Message::Close(meta_of(&file, stat)?))
+    }
+
+    /// Sends the blocks that differ. Both sides hash each window at the same time.
+    fn delta(&mut self, file: &File, size: u64) -> Result<(), CopyError> {
+        let mut offset = 0;
+        while offset < size {
+            let start = (next_data(file, offset)? / BLOCK * BLOCK).clamp(offset, size);
+            if start > offset {
+                self.channel.send(&Message::Hole { offset, length: start - offset })?;
+            }
+            // The first window is small, because it is hashed in vain if the file is new.
+            let end = (start + if offset == 0 { BLOCK } else { WINDOW }).min(size);
+            if start == end {
+                break;
+            }
+            self.channel.send_now(&Message::Compare { offset: start, length: end - start })?;
+            let own = hashes(file, start, end, &mut self.buffer)?;
+            let Message::Hashes(other) = self.channel.receive()? else { return Err(unexpected()) };
+            if other.is_empty() {
+                return self.range(file, start, size, false);
+            }
+            for (index, block) in (start..end).step_by(BLOCK as usize).enumerate() {
+                if own.get(index) != other.get(index) {
+                    self.range(file, block, (block + BLOCK).min(end), true)?;
+                }
+            }
+            offset = end;
+        }
+        Ok(())
+    }
+
+    /// Sends the data in a range, and its holes if the receiver may have data there.
+    fn range(&mut self, file: &File, mut offset: u64, end: u64, with_holes: bool) -> Result<(), CopyError> {
+        while offset < end {
+            let start = next_data(file, offset)?.min(end);
+            if with_holes && start > offset {
+                self.channel.send(&Message::Hole { offset, length: start - offset })?;
+            }
+            if start == end {
+                break;
+            }
+            offset = match rustix::fs::seek(file, SeekFrom::Hole(start)) {
+                // The file has just been truncated.
+                Err(rustix::io::Errno::NXIO) => end,
+                hole => hole.map_err(io::Error::from)?.clamp(start + 1, end),
+            };
+            self.data(file, start, offset)?;
+        }
+        Ok(())
+    }
+
+    fn data(&mut self, file: &File, start: u64, end: u64) -> Result<(), CopyError> {
+        for offset in (start..end).step_by(CHUNK) {
+            let bytes = read_at(file, &mut self.buffer[..(end - offset).min(CHUNK as u64) as usize], offset)?;
+            if bytes.is_empty() {
+                break;
+            }
+            self.channel.send(&Message::Data { offset, length: bytes.len() as u32 })?;
+            self.channel.output.write_all(bytes).map_err(lost)?;
+        }
+        Ok(())
+    }
+}
+
+fn special(parent: &File, name: &[u8], handle: &File, stat: &FileStat) -> io::Result<Message> {
+    let is_symlink = kind(stat.st_mode) == SFlag::S_IFLNK;
+    let target = if is_symlink { readlinkat(handle, "")?.into_vec() } else { Vec::new() };
+    let path = path_in(parent, name);
+    let meta = meta(stat, xattr::list(&path), |name| xattr::get(&path, name))?;
+    Ok(Message::Special { name: name.into(), target, device: stat.st_rdev, meta })
+}

@@ -1,0 +1,265 @@
+//! Copies random trees between two threads, and compares them with code of its own.
+
+use std::collections::BTreeMap;
+use std::fs::{self, FileTimes, OpenOptions, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tempfile::TempDir;
+
+use super::*;
+
+/// Longer than a tick of the kernel's coarse clock.
+const TICK: Duration = Duration::from_millis(12);
+
+struct Pair {
+    base: TempDir,
+    progress: Arc<Progress>,
+}
+
+fn channels() -> [Channel; 2] {
+    <[UnixStream; 2]>::from(UnixStream::pair().unwrap())
+        .map(|end| Channel::new(end.try_clone().unwrap(), end))
+}
+
+#[expect(clippy::disallowed_methods, reason = "the thread ends with its stream, or is joined")]
+fn thread(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
+    std::thread::spawn(work)
+}
+
+impl Pair {
+    fn new() -> Pair {
+        let base = tempfile::tempdir().unwrap();
+        ["from", "to", "outside"].iter().for_each(|name| fs::create_dir(base.path().join(name)).unwrap());
+        fs::write(base.path().join("outside/a"), "secret").unwrap();
+        Pair { base, progress: Arc::default() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.base.path().join(name)
+    }
+
+    fn receiver(&self, channel: Channel, reserve: u64) -> Receiver {
+        Receiver::new(channel, File::open(self.path("to")).unwrap(), reserve, self.progress.clone())
+    }
+
+    fn connect(&self) -> Receiver {
+        let ([near, far], root, scratch) =
+            (channels(), File::open(self.path("from")).unwrap(), self.path(""));
+        thread(move || serve(far, Ok(root), &scratch, TICK));
+        self.receiver(near, 0)
+    }
+
+    /// Returns the bytes that the pass has sent.
+    fn pass(&self, receiver: &mut Receiver) -> u64 {
+        receiver.pass(false).unwrap();
+        self.progress.bytes.swap(0, Relaxed)
+    }
+
+    fn assert_equal(&self, receiver: &mut Receiver, case: &str) {
+        assert_eq!(describe(&self.path("from")), describe(&self.path("to")), "{case}");
+        let (source, copy) = receiver.survey().unwrap();
+        assert_eq!(source.digest, copy.digest, "{case}");
+    }
+}
+
+fn paths(root: &Path) -> Vec<PathBuf> {
+    let mut all = vec![root.to_path_buf()];
+    if fs::symlink_metadata(root).unwrap().is_dir() {
+        all.extend(fs::read_dir(root).unwrap().flat_map(|entry| paths(&entry.unwrap().path())));
+    }
+    all.sort();
+    all
+}
+
+fn describe(root: &Path) -> Vec<String> {
+    let mut inodes = BTreeMap::new();
+    let line = |(index, path): (usize, &PathBuf)| {
+        let stat = fs::symlink_metadata(path).unwrap();
+        let content = stat.is_file().then(|| XxHash3_128::oneshot(&fs::read(path).unwrap()));
+        let value = |name: OsString| (name.clone(), xattr::get(path, name).unwrap());
+        let xattrs: BTreeMap<_, _> = xattr::list(path).unwrap().map(value).collect();
+        let meta = (stat.mode(), stat.uid(), stat.gid(), stat.mtime(), stat.mtime_nsec(), stat.rdev());
+        let first = *inodes.entry(stat.ino()).or_insert(index);
+        let name = path.strip_prefix(root).unwrap();
+        format!("{name:?} {meta:?} {content:?} {:?} {xattrs:?} {first}", fs::read_link(path).ok())
+    };
+    paths(root).iter().enumerate().map(line).collect()
+}
+
+/// Overwrites bytes and restores the modification time.
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    let modified = file.metadata()?.modified()?;
+    file.write_all_at(bytes, offset)?;
+    file.set_times(FileTimes::new().set_modified(modified))
+}
+
+/// One random change. Many are impossible, and fail.
+fn mutate(root: &Path, random: &mut StdRng) -> io::Result<()> {
+    let all = paths(root);
+    let mut pick = |test: fn(&fs::Metadata) -> bool| {
+        let found: Vec<_> = all.iter().filter(|path| test(&fs::symlink_metadata(path).unwrap())).collect();
+        found
+            .get(random.random_range(0..found.len().max(1)))
+            .map_or(root.join("none"), |path| path.to_path_buf())
+    };
+    let (directory, file, any) = (pick(|stat| stat.is_dir()), pick(|stat| stat.is_file()), pick(|_| true));
+    let (other, real) = (pick(|_| true), pick(|stat| !stat.is_symlink()));
+    let names: [&[u8]; 5] = [b"a", b"a b", b"a-", b"b", b"\xff\n"];
+    let new = directory.join(OsStr::from_bytes(names[random.random_range(0..names.len())]));
+    let (offset, byte) = (random.random_range(0..3u64 << 20), random.random::<u8>());
+    let resize = || OpenOptions::new().write(true).open(&file);
+    match random.random_range(0..17) {
+        0 | 1 => fs::create_dir(new),
+        2..=4 => File::create_new(new)?.write_all(&[byte; 100]),
+        5 => overwrite(&file, 0, &[byte]),
+        6 => overwrite(&file, offset, &vec![byte; 100_000]),
+        7 => resize()?.set_len(offset),
+        8 => {
+            let flags = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
+            Ok(rustix::fs::fallocate(resize()?, flags, offset / 2, 1 << 20)?)
+        }
+        9 => symlink(root.join("../outside"), new),
+        10 => fs::hard_link(any, new),
+        11 if any != root => fs::remove_file(&any).or_else(|_| fs::remove_dir_all(&any)),
+        12 => {
+            let here = rustix::fs::CWD;
+            Ok(rustix::fs::renameat_with(here, any, here, other, rustix::fs::RenameFlags::EXCHANGE)?)
+        }
+        13 => fs::set_permissions(real, Permissions::from_mode(offset as u32 & 0o7777 | 0o700)),
+        14 => lchown(any, Some(byte.into()), Some(7)),
+        15 => xattr::remove(&any, "user.k").or_else(|_| xattr::set(&any, "user.k", &[byte])),
+        _ => Ok(make_special(&new, byte)?),
+    }
+}
+
+fn make_special(path: &Path, choice: u8) -> nix::Result<()> {
+    let (kind, device) =
+        [(SFlag::S_IFIFO, 0), (SFlag::S_IFSOCK, 0), (SFlag::S_IFCHR, 0x103)][choice as usize % 3];
+    nix::sys::stat::mknod(path, kind, Mode::S_IRWXU, device)
+}
+
+#[test]
+fn random_trees_are_equal_after_every_pass() {
+    for seed in 0..16 {
+        let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(seed));
+        let mut receiver = pair.connect();
+        for round in 0..8 {
+            for _ in 0..random.random_range(0..25) {
+                let _ = mutate(&pair.path("from"), &mut random);
+            }
+            match random.random_range(0..6) {
+                0 => receiver = pair.connect(),
+                1 => {}
+                _ => std::thread::sleep(2 * TICK),
+            }
+            pair.pass(&mut receiver);
+            pair.assert_equal(&mut receiver, &format!("seed {seed}, round {round}"));
+        }
+        assert_eq!(paths(&pair.path("outside")).len(), 2);
+    }
+}
+
+#[test]
+fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
+    let (pair, is_done) = (Pair::new(), Arc::new(AtomicBool::new(false)));
+    let (root, done) = (pair.path("from"), is_done.clone());
+    let writer = thread(move || {
+        let mut random = StdRng::seed_from_u64(1);
+        (0..1500).for_each(|_| drop(mutate(&root, &mut random)));
+        done.store(true, Relaxed);
+    });
+    let mut receiver = pair.connect();
+    while !is_done.load(Relaxed) {
+        pair.pass(&mut receiver);
+        let is_secret = |path: &PathBuf| {
+            fs::symlink_metadata(path).unwrap().is_file() && fs::read(path).unwrap() == b"secret"
+        };
+        assert!(!paths(&pair.path("to")).iter().any(is_secret), "a symlink was followed");
+    }
+    writer.join().unwrap();
+    receiver.pass(true).unwrap();
+    pair.assert_equal(&mut receiver, "final");
+}
+
+#[test]
+fn only_data_and_changed_blocks_are_sent() {
+    let pair = Pair::new();
+    fs::write(pair.path("from/small"), "small").unwrap();
+    let large = File::create(pair.path("from/large")).unwrap();
+    large.write_all_at(&vec![1; 2 << 20], 1 << 30).and_then(|()| large.set_len(1 << 40)).unwrap();
+    std::thread::sleep(2 * TICK);
+    let mut receiver = pair.connect();
+    assert_eq!(pair.pass(&mut receiver), (2 << 20) + 5);
+    assert!(fs::metadata(pair.path("to/large")).unwrap().blocks() * 512 < 3 << 20);
+    let resent = pair.pass(&mut receiver);
+    assert!(resent == 0 || resent == 5 && !send::reports_mapped_writes(&large), "{resent}");
+    overwrite(&pair.path("from/large"), (1 << 30) + 100_000, b"x").unwrap();
+    assert_eq!(pair.pass(&mut receiver), BLOCK + resent);
+    assert_eq!(pair.pass(&mut pair.connect()), 5, "a new stream continues with what is there");
+}
+
+#[test]
+fn swapped_directories_with_files_of_equal_size_and_time_are_noticed() {
+    let pair = Pair::new();
+    for name in ["a", "b"] {
+        let path = pair.path("from").join(name).join("file");
+        fs::create_dir(path.parent().unwrap()).and_then(|()| fs::write(&path, name)).unwrap();
+        File::open(path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    std::thread::sleep(2 * TICK);
+    let mut receiver = pair.connect();
+    pair.pass(&mut receiver);
+    for (from, to) in [("from/a", "from/c"), ("from/b", "from/a"), ("from/c", "from/b")] {
+        fs::rename(pair.path(from), pair.path(to)).unwrap();
+    }
+    pair.pass(&mut receiver);
+    pair.assert_equal(&mut receiver, "swapped");
+    fs::write(pair.path("to/a/file"), "longer").unwrap();
+    let (source, copy) = receiver.survey().unwrap();
+    assert_ne!(source.digest, copy.digest, "a damaged copy is noticed");
+}
+
+#[test]
+fn invalid_names_are_refused_and_nothing_outside_is_touched() {
+    let link = |first: &[u8]| Message::Link { name: b"z".into(), first: first.into() };
+    let file = |name: &[u8]| Message::File { name: name.into(), size: 0, is_delta: true };
+    let meta = Meta { mode: SFlag::S_IFLNK.bits(), ..Meta::default() };
+    let out = Message::Special { name: b"l".into(), target: b"../outside".into(), device: 0, meta };
+    for messages in [
+        vec![file(b"../outside/b")],
+        vec![file(b"")],
+        vec![Message::Enter(b"..".into())],
+        vec![link(b"..\0outside\0a")],
+        vec![link(b"../outside/a")],
+        vec![out.clone(), link(b"l\0a")],
+        vec![out, Message::Enter(b"l".into())],
+        vec![file(b"a"), Message::Data { offset: 0, length: 1 }],
+    ] {
+        let (pair, [near, mut far]) = (Pair::new(), channels());
+        let before = describe(&pair.path("outside"));
+        messages.iter().for_each(|message| far.send_now(message).unwrap());
+        let result = pair.receiver(near, 0).pass(false);
+        assert!(matches!(result, Err(CopyError::Failed(_))), "{messages:?}: {result:?}");
+        assert!(before == describe(&pair.path("outside")) && !pair.path("to/z").exists(), "{messages:?}");
+    }
+}
+
+#[test]
+fn a_copy_stops_at_the_reserve_and_at_the_depth_limit() {
+    let pair = Pair::new();
+    fs::write(pair.path("from/large"), vec![1; 8 << 20]).unwrap();
+    let ([near, far], root) = (channels(), File::open(pair.path("from")).unwrap());
+    thread(move || serve(far, Ok(root), Path::new("/nonexistent"), TICK));
+    let error = pair.receiver(near, u64::MAX).pass(false).unwrap_err();
+    assert!(error.to_string().contains("not enough disk space"), "{error}");
+    fs::create_dir_all(pair.path("from").join("d/".repeat(MAX_DEPTH))).unwrap();
+    let error = pair.connect().pass(false).unwrap_err();
+    assert!(error.to_string().contains("nested more than"), "{error}");
+}

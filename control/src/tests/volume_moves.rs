@@ -1,0 +1,182 @@
+//! Tests the planning of volume moves, their state machine, and the scheduling of their pods.
+
+use api::skein_v1::{MovePhase, MoveRequest, MovedVolume, VolumeMove};
+use serde_json::{Value, json};
+
+use super::fixture::{Fixture, deployment};
+use crate::directory::{self, DIRECTORY_FINALIZER};
+use crate::moves::{self, Action, Facts, PATIENCE_MS, STOPPED_PATIENCE_MS};
+
+fn volumes(claims: &[&str]) -> Value {
+    claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}})).collect()
+}
+
+/// The Deployment `db` on node a, with the claims `data` and `log`. Only nodes a and b have its label.
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::new(&[]);
+    fixture.add_node("a", json!({"disk": "ssd"}));
+    let class = json!({"metadata": {"name": "ssd"}, "provisioner": "skein.dev/local-path", "parameters": {"path": "/ssd/"}});
+    fixture.create("StorageClass", class);
+    for (name, class) in [("data", "local-path"), ("log", "ssd")] {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": class});
+        fixture.create("PersistentVolumeClaim", json!({"metadata": {"name": name}, "spec": spec}));
+    }
+    let mut db = deployment("db", 1);
+    db["spec"]["template"]["spec"]["volumes"] = volumes(&["data", "log"]);
+    db["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "ssd"});
+    fixture.create("Deployment", db);
+    fixture.converge();
+    fixture.add_node("b", json!({"disk": "ssd"}));
+    fixture.add_node("aa", json!({}));
+    fixture.converge();
+    fixture
+}
+
+fn plan(fixture: &Fixture, node: Option<&str>, origin: Option<Value>) -> Result<VolumeMove, String> {
+    let (namespace, claims) = ("default".into(), vec!["data".into()]);
+    let request = MoveRequest { namespace, claims, node: node.map(String::from), ..Default::default() };
+    let record = VolumeMove { id: "id".into(), origin, ..Default::default() };
+    moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, record)
+}
+
+fn enter(fixture: &mut Fixture, record: &VolumeMove, phase: MovePhase) {
+    let record = VolumeMove { phase, ..record.clone() };
+    for moved in &record.volumes {
+        fixture.change("PersistentVolume", &moved.volume, |volume| {
+            *volume = moves::apply(&record, moved, volume)
+        });
+    }
+    fixture.settle();
+}
+
+#[test]
+fn the_volumes_of_one_pod_move_together_to_a_node_on_which_it_fits() {
+    let mut fixture = fixture();
+    let record = plan(&fixture, None, None).unwrap();
+    assert_eq!((&*record.from, &*record.to), ("a", "b"));
+    let [data, log] = record.volumes.as_slice() else { panic!("{record:?}") };
+    assert_eq!(data.to_path, format!("/var/lib/skein/volumes/{}_id_default_data", data.volume));
+    assert_eq!(log.to_path, format!("/ssd/{}_id_default_log", log.volume));
+    fixture.change("Deployment", "db", |db| db.set(&["spec", "replicas"], json!(0)));
+    fixture.converge();
+    assert_eq!(plan(&fixture, Some("b"), None).unwrap().volumes, record.volumes, "also without a pod");
+}
+
+#[test]
+fn a_move_that_cannot_succeed_is_refused_with_the_reason() {
+    let mut fixture = fixture();
+    let refused = |fixture: &Fixture, node, wanted: &str| {
+        let error = plan(fixture, node, None).unwrap_err();
+        assert!(error.contains(wanted), "{error}");
+    };
+    refused(&fixture, Some("a"), "is on node a already");
+    refused(&fixture, Some("z"), "z is not a node");
+    refused(&fixture, Some("aa"), "didn't match Pod's node affinity/selector");
+    fixture.change("Node", "b", |node| node.set(&["spec", "unschedulable"], json!(true)));
+    refused(&fixture, None, "b: it is cordoned");
+    let spec =
+        json!({"nodeName": "a", "containers": [{"name": "c", "image": "x:1"}], "volumes": volumes(&["log"])});
+    fixture.create("Pod", json!({"metadata": {"name": "bare"}, "spec": spec}));
+    refused(&fixture, None, "pod bare mounts the volume, and has no controller");
+    fixture.change("Pod", "bare", |pod| pod.set_annotation(api::containers::CONTAINER, "true"));
+    refused(&fixture, Some("b"), "'--node b'");
+    let name = fixture.get("PersistentVolumeClaim", "log").unwrap().text("/spec/volumeName").to_string();
+    fixture.change("PersistentVolume", &name, |volume| volume.set(&["spec", "local", "path"], json!("/own")));
+    refused(&fixture, Some("b"), "skein did not create");
+    fixture.kill_node("a");
+    refused(&fixture, Some("b"), "which is unreachable");
+}
+
+#[test]
+fn other_data_can_replace_a_volume_on_its_own_node() {
+    let fixture = fixture();
+    let record = plan(&fixture, None, Some(json!(1))).unwrap();
+    assert_eq!((&*record.to, record.volumes.len(), record.abandons_source), ("a", 1, false));
+    assert_ne!(record.volumes[0].from_path, record.volumes[0].to_path);
+    assert!(plan(&fixture, Some("b"), Some(json!(1))).unwrap_err().contains("name both"));
+}
+
+#[test]
+fn a_replacement_waits_for_the_end_of_the_move_and_starts_where_the_data_is() {
+    for (end, node) in [(MovePhase::Moved, "b"), (MovePhase::Failed, "a")] {
+        let mut fixture = fixture();
+        let record = plan(&fixture, Some("b"), None).unwrap();
+        enter(&mut fixture, &record, MovePhase::Stopping);
+        assert_eq!(moves::obstacle(&fixture.view(), &record), None);
+        assert!(plan(&fixture, Some("b"), None).unwrap_err().contains("being moved already"));
+        let [pod] = moves::to_stop(&fixture.view(), &record).try_into().unwrap();
+        fixture.remove(&pod);
+        fixture.settle();
+        let waiting = fixture.active()[0].text("/status/conditions/0/message").to_string();
+        assert!(waiting.contains("is being moved to node b"), "{waiting}");
+        assert!(moves::to_stop(&fixture.view(), &record).is_empty());
+        enter(&mut fixture, &record, end);
+        assert_eq!(fixture.active()[0].text("/spec/nodeName"), node);
+        assert!(moves::obstacle(&fixture.view(), &record).is_some(), "it cannot end twice");
+        let moved = &record.volumes[0];
+        let volume = fixture.get("PersistentVolume", &moved.volume).unwrap();
+        let path = if node == "b" { &moved.to_path } else { &moved.from_path };
+        assert_eq!(directory::provisioned_path(&volume), Some(path.as_str()));
+        assert_eq!(volume.finalizers().contains(&DIRECTORY_FINALIZER), node == "b");
+        assert!(moves::is_volume(&fixture.view(), node, path) && !directory::is_moving(&volume));
+    }
+}
+
+fn record(phase: MovePhase) -> VolumeMove {
+    let volume = MovedVolume { from_path: "old".into(), to_path: "new".into(), ..Default::default() };
+    VolumeMove { from: "a".into(), to: "b".into(), phase, volumes: vec![volume], ..Default::default() }
+}
+
+/// Those of the source, the target and a third node.
+fn actions(record: &VolumeMove, facts: Facts) -> [Action; 3] {
+    ["a", "b", "c"].map(|node| moves::next(record, &Facts { node: node.into(), ..facts.clone() }))
+}
+
+#[test]
+fn one_node_acts_in_each_phase_and_only_the_discarded_directory_is_removed() {
+    use Action::{Fill, Finish, Remove, StopUsers, Wait};
+    for (phase, wanted) in [
+        (MovePhase::Copying, [Wait, Fill, Wait]),
+        (MovePhase::Stopping, [StopUsers, Wait, Wait]),
+        (MovePhase::Finishing, [Wait, Finish, Wait]),
+        (MovePhase::Moved, [Remove(vec!["old".into()]), Wait, Wait]),
+        (MovePhase::Failed, [Wait, Remove(vec!["new".into()]), Wait]),
+    ] {
+        assert_eq!(actions(&record(phase), Facts::default()), wanted, "{phase:?}");
+    }
+    let closed = VolumeMove { is_closed: true, ..record(MovePhase::Moved) };
+    assert_eq!(actions(&closed, Facts::default()), [Wait, Wait, Wait]);
+}
+
+#[test]
+fn any_node_fails_a_move_whose_node_is_gone_and_sooner_while_the_pods_are_stopped() {
+    let fails = |record: &VolumeMove, source_absent_ms, target_absent_ms| {
+        let facts = Facts { source_absent_ms, target_absent_ms, ..Facts::default() };
+        actions(record, facts).iter().all(|action| matches!(action, Action::Fail(_)))
+    };
+    for (phase, limit) in [
+        (MovePhase::Copying, PATIENCE_MS),
+        (MovePhase::Stopping, STOPPED_PATIENCE_MS),
+        (MovePhase::Finishing, STOPPED_PATIENCE_MS),
+    ] {
+        let record = record(phase);
+        assert!(
+            !fails(&record, limit, limit) && fails(&record, limit + 1, 0) && fails(&record, 0, limit + 1)
+        );
+    }
+    assert!(!fails(&record(MovePhase::Moved), u64::MAX, u64::MAX));
+    let restore = VolumeMove { origin: Some(json!(1)), abandons_source: true, ..record(MovePhase::Stopping) };
+    assert_eq!(
+        actions(&restore, Facts { source_absent_ms: u64::MAX, ..Facts::default() })[1],
+        Action::StopUsers
+    );
+}
+
+#[test]
+fn a_move_from_before_a_recovery_ends_without_removing_either_directory() {
+    for action in actions(&record(MovePhase::Finishing), Facts { epoch: 1, ..Facts::default() }) {
+        assert!(
+            matches!(action, Action::Close(record) if record.is_closed && record.phase == MovePhase::Failed)
+        );
+    }
+}

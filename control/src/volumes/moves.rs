@@ -1,0 +1,179 @@
+//! The state machine that moves volumes to new directories, usually on another node
+//! (docs/decisions/0260-volume-moves.md).
+//!
+//! Every node derives its next [`Action`] from the stored [`VolumeMove`]. Each change of phase is one
+//! compare-and-swap of that record together with its PersistentVolumes, so a move either switches or fails, and
+//! a directory is removed only after that is decided.
+
+mod request;
+
+use api::Object;
+use api::skein_v1::{MovePhase, MovedVolume, VolumeMove};
+use api::typed::{PersistentVolume, Pod};
+use raft_store::View;
+
+use super::binding;
+use super::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
+use crate::fencing::policy::Objects;
+use crate::pod::has_ended;
+pub use request::plan;
+
+/// The prefix of the records' keys.
+pub const PREFIX: &str = "c/volume-moves/";
+/// How long a move waits for a node while the pods run.
+pub const PATIENCE_MS: u64 = 60_000;
+/// The same while they are stopped.
+pub const STOPPED_PATIENCE_MS: u64 = 10_000;
+/// How long after their grace period the pods may take to stop.
+pub const STOP_MARGIN_MS: u64 = 60_000;
+
+pub fn key(id: &str) -> String {
+    format!("{PREFIX}{id}")
+}
+
+pub fn get(view: &View, id: &str) -> Option<VolumeMove> {
+    serde_json::from_slice(view.get(key(id).as_bytes())?.value()).ok()
+}
+
+pub fn all(view: &View) -> impl Iterator<Item = VolumeMove> {
+    view.prefix(PREFIX.as_bytes(), None).filter_map(|entry| serde_json::from_slice(entry.value()).ok())
+}
+
+/// What one node has observed.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    pub node: String,
+    pub epoch: u64,
+    /// For how long each node has been unreachable, in milliseconds.
+    pub source_absent_ms: u64,
+    pub target_absent_ms: u64,
+    /// The result of [`obstacle`].
+    pub obstacle: Option<String>,
+    /// The node that has the discarded directories is no longer a member.
+    pub is_keeper_removed: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    Wait,
+    /// Fill the new directories, then enter `Stopping`.
+    Fill,
+    /// Delete the pods and wait until nothing uses the volumes, then enter `Finishing`.
+    StopUsers,
+    /// Complete, verify and sync the new directories, then enter `Moved`.
+    Finish,
+    Fail(String),
+    /// Remove these directories, then close the record.
+    Remove(Vec<String>),
+    /// End the move without removing anything.
+    Close(Box<VolumeMove>),
+}
+
+/// The node that has the directories which an ended move has discarded.
+pub fn keeper(record: &VolumeMove) -> &str {
+    if record.phase == MovePhase::Moved { &record.from } else { &record.to }
+}
+
+/// How long a node may be unreachable, or the copy interrupted.
+pub fn patience_ms(phase: MovePhase) -> u64 {
+    if phase == MovePhase::Copying { PATIENCE_MS } else { STOPPED_PATIENCE_MS }
+}
+
+pub fn failed(record: &VolumeMove, reason: &str) -> VolumeMove {
+    VolumeMove { phase: MovePhase::Failed, reason: reason.into(), ..record.clone() }
+}
+
+pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
+    let close = |record: VolumeMove| Action::Close(Box::new(VolumeMove { is_closed: true, ..record }));
+    let unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
+    let stopper = if record.abandons_source { &record.to } else { &record.from };
+    // After the source's confirmation, only a copy from it still needs that node.
+    let needs_source =
+        !record.abandons_source && (record.origin.is_none() || record.phase != MovePhase::Finishing);
+    let discarded = |volume: &MovedVolume| match record.phase {
+        MovePhase::Moved => volume.from_path.clone(),
+        _ => volume.to_path.clone(),
+    };
+    match record.phase {
+        _ if record.is_closed => Action::Wait,
+        MovePhase::Moved | MovePhase::Failed => match () {
+            () if facts.node == keeper(record) => {
+                Action::Remove(record.volumes.iter().map(discarded).collect())
+            }
+            () if facts.is_keeper_removed => close(record.clone()),
+            () => Action::Wait,
+        },
+        // The recovered state may lack a switch that had happened, so either directory may have the newest data.
+        _ if record.epoch != facts.epoch => close(failed(
+            record,
+            &format!("the cluster was recovered during the move. The copy on {} is kept", record.to),
+        )),
+        _ if let Some(reason) = &facts.obstacle => Action::Fail(reason.clone()),
+        phase if facts.target_absent_ms > patience_ms(phase) => unreachable(&record.to),
+        phase if needs_source && facts.source_absent_ms > patience_ms(phase) => unreachable(&record.from),
+        MovePhase::Copying if facts.node == record.to => Action::Fill,
+        MovePhase::Stopping if facts.node == *stopper => Action::StopUsers,
+        MovePhase::Finishing if facts.node == record.to => Action::Finish,
+        _ => Action::Wait,
+    }
+}
+
+/// The pods that mount one of the volumes, or will do so when they are started again.
+pub fn users(view: &View, record: &VolumeMove) -> Vec<Object> {
+    let mut pods = request::pods(view, &record.namespace);
+    pods.retain(|pod| mounts(record, pod));
+    pods
+}
+
+pub fn mounts(record: &VolumeMove, pod: &Object) -> bool {
+    let is_moved = |claim: String| record.volumes.iter().any(|volume| volume.claim == claim);
+    pod.namespace() == record.namespace && request::claims_of(pod).any(is_moved)
+}
+
+/// The pods that must be deleted before the final pass. The scheduler holds those that have no node.
+pub fn to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
+    let mut pods = users(view, record);
+    pods.retain(|pod| !pod.is_deleting() && !has_ended(pod) && !Pod::of(pod).spec().node_name().is_empty());
+    pods
+}
+
+/// Why a move that has begun must not continue.
+pub fn obstacle(view: &View, record: &VolumeMove) -> Option<String> {
+    let changed = record.volumes.iter().find(|moved| {
+        !view.object(PersistentVolume::KIND, "", &moved.volume).is_some_and(|volume| {
+            !volume.is_deleting() && directory::is_moving(&volume) && is_at_source(record, moved, &volume)
+        })
+    });
+    let changed = changed.map(|moved| format!("volume {} was deleted or changed", moved.claim));
+    changed.or_else(|| users(view, record).iter().find_map(|pod| request::refusal(view, record, pod)))
+}
+
+fn is_at_source(record: &VolumeMove, moved: &MovedVolume, volume: &Object) -> bool {
+    directory::volume_node(volume) == Some(&record.from)
+        && directory::provisioned_path(volume) == Some(&moved.from_path)
+}
+
+/// A volume as it is written together with its record.
+pub fn apply(record: &VolumeMove, moved: &MovedVolume, volume: &Object) -> Object {
+    let mut volume = volume.clone();
+    if !record.phase.has_ended() {
+        volume.set_annotation(MOVING_TO, &record.to);
+        volume.set_annotation(MOVE_PHASE, &format!("{:?}", record.phase));
+        return volume;
+    }
+    directory::clear_move(&mut volume);
+    if record.phase == MovePhase::Moved {
+        PersistentVolume::edit(&mut volume).spec().local().path().set(&moved.to_path);
+        PersistentVolume::edit(&mut volume).spec().node_affinity().set_json(binding::affinity(&record.to));
+        binding::add_finalizer(&mut volume, DIRECTORY_FINALIZER);
+    }
+    volume
+}
+
+/// Whether a PersistentVolume has this directory. Such a directory is never removed, whatever a record says.
+pub fn is_volume(view: &View, node: &str, path: &str) -> bool {
+    request::objects(view, PersistentVolume::KIND, None).any(|volume| {
+        directory::volume_node(&volume) == Some(node)
+            && PersistentVolume::of(&volume).spec().local().path() == path
+    })
+}

@@ -1,0 +1,134 @@
+//! Compares `skein volume move` with rsync between the same two nodes, for one large file and for many small ones.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::idle::machine_pid;
+use super::{BenchConfig, BenchError, Cluster, kilobytes, start};
+use crate::clock;
+
+const BYTES: u64 = 5_000_000_000;
+const FILES: u64 = 100_000;
+const ROUNDS: usize = 3;
+const LIMIT: Duration = Duration::from_secs(1800);
+/// Beside the volumes, so that rsync writes to the same file system.
+const COPY: &str = "/var/lib/skein/rsync";
+/// Logs the node's uptime, which all nodes share, twenty times a second.
+const HEARTBEAT: &str =
+    "trap exit TERM; while read now idle < /proc/uptime; do echo $now >> /data/beats; sleep 0.05; done";
+
+/// The argument, if any, divides both sizes.
+pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError> {
+    let divisor = match arguments {
+        [] => Some(1),
+        [number] => number.parse().ok().filter(|divisor| (1..=1000).contains(divisor)),
+        _ => None,
+    };
+    let divisor: u64 = divisor.ok_or_else(|| BenchError::Unknown(arguments.join(" ")))?;
+    let (bytes, files) = (BYTES / divisor, FILES / divisor);
+    let small = format!(
+        "for d in $(seq 100); do mkdir $d; head -c {} /dev/urandom | split -b 4096 -a 4 - $d/; done",
+        files / 100 * 4096
+    );
+    for (case, fill) in [
+        (format!("one file of {} MB", bytes / 1_000_000), format!("head -c {bytes} /dev/urandom > large")),
+        (format!("{} files of 4 KiB", files / 100 * 100), small),
+    ] {
+        // A cluster for each, so that the peak memory is its own.
+        measure(&Cluster::start(config)?, &case, &fill)?;
+    }
+    Ok(())
+}
+
+fn shell(cluster: &Cluster, index: usize, line: &str) -> Result<String, BenchError> {
+    Ok(cluster.host(index).command(["sh", "-ec", line]).limit(LIMIT).ok()?)
+}
+
+/// The index of the volume's node, and its directory.
+fn place(cluster: &Cluster) -> Result<(usize, String), BenchError> {
+    let text = shell(cluster, 0, "skein volume inspect -f '{{.Node}} {{.Mountpoint}}' data")?;
+    let (node, path) = text.trim().split_once(' ').unwrap_or_default();
+    Ok((cluster.bed.hosts().iter().position(|host| host.name() == node).unwrap_or(0), path.into()))
+}
+
+fn peak_megabytes(cluster: &Cluster, index: usize) -> f64 {
+    machine_pid(cluster, index)
+        .map_or(0.0, |pid| kilobytes(&format!("/proc/{pid}/status"), "VmHWM:") / 1000.0)
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+}
+
+fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> {
+    shell(cluster, 0, "skein volume create data")?;
+    let mut writer = start::deployment(&cluster.image, "writer", 1);
+    let spec = &mut writer["spec"]["template"]["spec"];
+    spec["terminationGracePeriodSeconds"] = json!(30);
+    spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    spec["containers"][0]["command"] = json!(["sh", "-c", HEARTBEAT]);
+    cluster.api(0).post(start::DEPLOYMENTS, &writer)?;
+    cluster.wait("the writer", || Ok(cluster.running("writer")? == 1))?;
+    let (first, path) = place(cluster)?;
+    let nodes = [first, (first + 1) % 3];
+    shell(cluster, first, &format!("cd {path}; {fill}; sync -f ."))?;
+    let before = nodes.map(|index| peak_megabytes(cluster, index));
+    let (mut rsync, mut moves, mut stops) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        let (from, to) = (nodes[round % 2], nodes[1 - round % 2]);
+        rsync.push(with_rsync(cluster, from, to)?);
+        let (seconds, stopped) = with_skein(cluster, from, to)?;
+        moves.push(seconds);
+        stops.push(stopped);
+    }
+    let (rsync, moved, longest) = (median(rsync), median(moves), stops.iter().copied().fold(0.0, f64::max));
+    println!(
+        "volumes, {case}: move {moved:.2} s, rsync {rsync:.2} s, speed ratio {:.2} (n {ROUNDS})",
+        rsync / moved
+    );
+    println!("volumes, {case}: pod stopped for {:.2} s (max {longest:.2})", median(stops));
+    let after = nodes.map(|index| peak_megabytes(cluster, index));
+    println!("volumes, {case}: peak RSS of the two agents {after:.0?} MB, before the moves {before:.0?} MB");
+    shell(cluster, place(cluster)?.0, &format!("cd {}; rm -rf ./*", place(cluster)?.1)).map(drop)
+}
+
+/// Reads the volume, so that both tools find as much of it in the page cache as fits.
+fn warm(cluster: &Cluster, from: usize) -> Result<String, BenchError> {
+    let path = place(cluster)?.1;
+    shell(cluster, from, &format!("cd {path}; find . -type f -exec cat {{}} + > /dev/null; sync -f ."))?;
+    Ok(path)
+}
+
+/// Seconds to pull the volume from an rsync daemon, without encryption, and to sync the copy.
+fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
+    let (host, path) = (cluster.host(from), warm(cluster, from)?);
+    let settings = format!("uid = 0\ngid = 0\nlog file = /dev/null\n[data]\npath = {path}\n");
+    std::fs::write(host.srv_path().join("rsyncd.conf"), settings)?;
+    let _daemon = host.spawn(["rsync", "--daemon", "--no-detach", "--config=/srv/rsyncd.conf"])?;
+    let url = format!("rsync://{}/", host.address());
+    cluster.wait("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
+    let began = clock::now();
+    shell(cluster, to, &format!("rsync -aHAXS --numeric-ids {url}data/ {COPY}; sync -f {COPY}"))?;
+    let seconds = began.elapsed().as_secs_f64();
+    shell(cluster, to, &format!("rm -r {COPY}; sync -f /var/lib/skein"))?;
+    Ok(seconds)
+}
+
+/// Seconds that the command took, and the longest gap between two of the pod's heartbeats.
+fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), BenchError> {
+    let old = warm(cluster, from)?;
+    shell(cluster, from, &format!(": > {old}/beats"))?;
+    let began = clock::now();
+    shell(cluster, to, &format!("skein volume move data {}", cluster.host(to).name()))?;
+    let (seconds, path) = (began.elapsed().as_secs_f64(), place(cluster)?.1);
+    let beats = || shell(cluster, to, &format!("cat {path}/beats"));
+    let copied = beats()?.len();
+    cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied))?;
+    let times: Vec<f64> = beats()?.lines().filter_map(|line| line.parse().ok()).collect();
+    cluster
+        .wait("the old copy's removal", || Ok(!cluster.host(from).run(["test", "-e", &old])?.success()))?;
+    Ok((seconds, times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)))
+}

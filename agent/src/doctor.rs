@@ -191,6 +191,7 @@ pub(crate) async fn check_node(
     };
     found.extend(paths.into_iter().flatten());
     found.extend(network_faults(fabric));
+    found.extend(machine::nfs_client(&cluster.store.view()).await);
     if let Ok(Ok(host)) = blocking(netfabric::overlap::HostNetwork::read).await {
         found.extend(ranges::examine(&host, cluster.network()));
     }

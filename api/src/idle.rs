@@ -25,6 +25,13 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     let mut told = Vec::new();
     look(&Shape::Type(type_name.into()), document, String::new(), &mut told);
     told.extend(crate::annotations::warnings(type_name, document));
+    let spec = &document["spec"];
+    if type_name == "core.v1.PersistentVolume"
+        && !spec["mountOptions"][0].is_null()
+        && ["hostPath", "local"].iter().any(|kind| !spec[kind].is_null())
+    {
+        told.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
+    }
     if type_name == "networking.v1.Ingress" {
         told.extend(crate::ingress::warnings(&crate::Object(document.clone())));
     }
@@ -100,11 +107,11 @@ mod tests {
         let told = warnings("core.v1.Pod", &pod);
         assert_eq!(told.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), wanted);
         let volumes = json!([
-            {"name": "a", "nfs": {"server": "s"}}, {"name": "b", "secret": {"secretName": "s"}},
+            {"name": "a", "rbd": {"image": "s"}}, {"name": "b", "secret": {"secretName": "s"}},
             {"name": "c", "emptyDir": {"medium": "HugePages"}}, {"name": "d", "emptyDir": {"medium": "Memory"}},
         ]);
         let barred = |path: &str| format!("{path} is not supported in this release: the pod cannot start");
-        let wanted = ["spec.volumes[0].nfs", "spec.volumes[2].emptyDir.medium"].map(barred);
+        let wanted = ["spec.volumes[0].rbd", "spec.volumes[2].emptyDir.medium"].map(barred);
         assert_eq!(warnings("core.v1.Pod", &json!({"spec": {"volumes": volumes}})), wanted);
         let mounts =
             ["/mnt", "/dev"].map(|path| json!({"mountPath": path, "mountPropagation": "Bidirectional"}));

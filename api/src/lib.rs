@@ -28,6 +28,7 @@ pub mod managed;
 pub mod manifest;
 pub mod names;
 pub mod network;
+pub mod nfs;
 pub mod object;
 pub mod older;
 pub mod openapi;

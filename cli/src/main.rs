@@ -21,6 +21,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args_os().skip(1);
     match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
         Some("shim") => return runtime::shim::main(text(args)),
+        Some("nfs-helper") => return runtime::nfs::main(text(args)),
         Some("oci") => return runtime::oci::main(text(args)),
         _ => commands::completion::answer_a_tab(),
     }

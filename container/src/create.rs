@@ -34,6 +34,8 @@ pub struct Context<'a> {
     pub network: &'a dyn Fn(&str) -> Result<String, String>,
     /// Whether a path is known to be missing on the container's node.
     pub is_missing: &'a dyn Fn(&str) -> bool,
+    /// Whether a volume exists and every node can mount it.
+    pub is_shared_volume: &'a dyn Fn(&str) -> bool,
     pub new_volume_name: &'a dyn Fn() -> String,
 }
 

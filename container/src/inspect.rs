@@ -62,7 +62,7 @@ pub fn volume(claim: &Value, bound: &Value) -> Value {
         rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
     json!({
         "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": place.unwrap_or(""),
-        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": null,
+        "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": api::nfs::options_of(claim),
         "Node": rule["values"][0].as_str().filter(|_| is_one).unwrap_or(""),
     })
 }

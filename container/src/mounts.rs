@@ -29,6 +29,8 @@ pub struct Mount {
     pub sub_path: Option<String>,
     /// `KEY=VALUE`, for a volume that is created.
     pub labels: Vec<String>,
+    /// The driver's options, for a volume that is created.
+    pub options: api::nfs::DriverOptions,
     /// The size of a tmpfs in bytes.
     pub size: Option<u64>,
     /// The other options of a tmpfs, as in [`api::containers::TMPFS`].
@@ -54,6 +56,7 @@ impl Mount {
             no_copy: false,
             sub_path: None,
             labels: Vec::new(),
+            options: Default::default(),
             size: None,
             tmpfs: Vec::new(),
             propagation: None,
@@ -106,7 +109,7 @@ impl Mount {
             "volume-nocopy" => self.no_copy = switch()?,
             "volume-driver" => _ = one_of(&["local"])?,
             "volume-label" => self.labels.push(text()?.into()),
-            "volume-subpath" if self.source == Source::Anonymous => {
+            "volume-subpath" | "volume-opt" if self.source == Source::Anonymous => {
                 return Err(format!("{key} needs a named volume: add source=NAME"));
             }
             "volume-subpath" => {
@@ -116,18 +119,14 @@ impl Mount {
                 }
                 self.sub_path = Some(parts.collect::<PathBuf>().to_string_lossy().into_owned());
             }
-            "volume-opt" => {
-                return Err(format!(
-                    "{key} is not supported: mount the device or share on the node, and use type=bind,source=DIRECTORY"
-                ));
-            }
+            "volume-opt" => self.options.extend(api::nfs::driver_options(&[text()?.into()])),
             "tmpfs-size" => self.size = size(text()?)?,
             "tmpfs-mode" => {
                 self.tmpfs.push(mode(text()?).ok_or_else(|| invalid("an octal mode such as 1770"))?)
             }
             _ => {
                 return Err(format!(
-                    "unknown option {key:?}: use type, source, target, readonly, bind-propagation, bind-create-src, volume-subpath, volume-nocopy, volume-label, tmpfs-size or tmpfs-mode"
+                    "unknown option {key:?}: use type, source, target, readonly, bind-propagation, bind-create-src, volume-subpath, volume-nocopy, volume-label, volume-opt, tmpfs-size or tmpfs-mode"
                 ));
             }
         }
@@ -211,6 +210,9 @@ fn of_parts(
     };
     let mut mount = Mount::new(source, target.ok_or("target=/PATH is missing")?)?;
     options.iter().try_for_each(|(key, value)| mount.set(kind, key, *value))?;
+    if !mount.options.is_empty() {
+        api::nfs::volume_spec(&mount.options)?;
+    }
     Ok(mount)
 }
 
@@ -276,7 +278,10 @@ impl Mount {
                 json!({"Type": "tmpfs", "TmpfsOptions": {"SizeBytes": self.size, "Mode": mode}})
             }
             Source::Named(_) | Source::Anonymous => {
-                let options = json!({"NoCopy": self.no_copy, "Labels": crate::labels::parse(&self.labels), "Subpath": self.sub_path});
+                let mut options = json!({"NoCopy": self.no_copy, "Labels": crate::labels::parse(&self.labels), "Subpath": self.sub_path});
+                if !self.options.is_empty() {
+                    options["DriverConfig"] = json!({"Name": "local", "Options": self.options});
+                }
                 json!({"Type": "volume", "VolumeOptions": options})
             }
         };
@@ -408,6 +413,8 @@ mod tests {
         let part = parsed("src=s,volume-subpath=./a/b/,volume-nocopy,volume-label=k=v,volume-driver=local");
         assert_eq!((part.sub_path.as_deref(), part.no_copy), (Some("a/b"), true));
         assert_eq!(part.labels, ["k=v"]);
+        let nfs = parsed(r#"src=s,volume-opt=type=nfs,volume-opt=device=:/a,"volume-opt=o=addr=nas,soft""#);
+        assert_eq!(nfs.options["o"], "addr=nas,soft");
         let bind = |must_exist| Source::Host { path: "/a,b".into(), must_exist };
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-propagation=rslave"#).source, bind(true));
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-create-src"#).source, bind(false));
@@ -421,7 +428,8 @@ mod tests {
         for (text, words) in [
             ("readonyl", r#"unknown option "readonyl""#),
             ("readonly=yes", "readonly=yes is not supported: use true or false"),
-            ("src=n,volume-opt=type=nfs", "volume-opt is not supported"),
+            ("src=n,volume-opt=type=none", "use a bind mount"),
+            ("volume-opt=type=nfs", "needs a named volume"),
             ("src=n,volume-driver=nfs", "volume-driver=nfs is not supported"),
             ("src=n,volume-subpath=../a", "without '..'"),
             ("src=n,volume-subpath", "volume-subpath needs a value"),

@@ -18,15 +18,16 @@ mod file_system;
 mod late_mounts;
 mod leases;
 mod lifecycle;
-mod mounts;
+pub(crate) mod mounts;
 mod namespaces;
+mod nfs;
 mod pod;
 mod prepare;
 mod release;
 mod sandbox;
 mod terminal;
 mod volume_files;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

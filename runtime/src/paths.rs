@@ -42,6 +42,11 @@ impl Paths {
         self.run.join(format!("{kind}ns")).join(uid.as_str())
     }
 
+    /// The mount points of a pod's NFS volumes.
+    pub fn nfs(&self, uid: &PodUid) -> PathBuf {
+        self.run.join("nfs").join(uid.as_str())
+    }
+
     pub fn pod(&self, uid: &PodUid) -> PodPaths {
         PodPaths { data: self.pods().join(uid.as_str()), run: self.run_pods().join(uid.as_str()) }
     }

@@ -166,6 +166,45 @@ pub enum MountSource {
         /// They touch no disk.
         memory: bool,
     },
+    /// Mounted once for the pod's containers under its name, until the pod is released.
+    Nfs {
+        name: VolumeName,
+        export: NfsExport,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NfsExport {
+    /// A host name or an address.
+    pub server: String,
+    pub path: String,
+    /// Validated mount options, one in each item. The version is spelled `vers=`.
+    pub options: Vec<String>,
+}
+
+impl NfsExport {
+    pub fn has(&self, option: &str) -> bool {
+        self.options.iter().any(|own| own == option)
+    }
+}
+
+impl std::fmt::Display for NfsExport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.server.contains(':') {
+            true => write!(f, "[{}]:{}", self.server, self.path),
+            false => write!(f, "{}:{}", self.server, self.path),
+        }
+    }
+}
+
+impl ContainerSpec {
+    /// The export that is mounted at a path.
+    pub(crate) fn nfs_at(&self, target: &str) -> Option<&NfsExport> {
+        match &self.mounts.iter().find(|mount| mount.target == target)?.source {
+            MountSource::Nfs { export, .. } => Some(export),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

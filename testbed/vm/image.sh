@@ -10,7 +10,7 @@ cache=$(realpath -m "${1:-$(dirname "$0")/../../.cache/vm}")
 version=$(sha256sum <"$0")
 packages=systemd,systemd-sysv,dbus,udev,procps,iproute2,nftables,openssh-server,sudo,curl,ca-certificates,zstd,initramfs-tools
 case ${2:-debian-12} in
-    debian-12) suite=bookworm arch=amd64 packages+=,grub-pc-bin ;;
+    debian-12) suite=bookworm arch=amd64 packages+=,grub-pc-bin,nfs-kernel-server,tcpdump ;;
     # With the NSS modules of a desktop installation.
     debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname ;;
     debian-12-arm64) suite=bookworm arch=arm64 ;;
@@ -78,6 +78,8 @@ else
     echo 'nameserver 192.168.121.1' >"$root/etc/resolv.conf"
     systemctl --root="$root" --quiet enable systemd-networkd
 fi
+# Nothing of NFS runs or listens until a check starts it.
+[[ $packages != *nfs* ]] || systemctl --root="$root" --quiet disable nfs-server nfs-blkmap nfs-client.target rpcbind rpcbind.socket
 cp "$root"/boot/vmlinuz-* ./kernel
 cp "$root"/boot/initrd.img-* ./initrd
 

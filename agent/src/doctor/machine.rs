@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use api::typed::{PersistentVolume, Pod};
 use netfabric::{Fabric, FabricConfig};
 use nix::sys::statfs::{NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 
@@ -14,6 +15,7 @@ use super::{Finding, overlayfs};
 use crate::clock::{self, blocking};
 use crate::config::Config;
 use crate::node::disks;
+use crate::objects::guards::all;
 
 /// The OCI runtime calls mount_setattr(2).
 const OLDEST_KERNEL: [u32; 2] = [5, 12];
@@ -104,14 +106,28 @@ fn kernel(release: &str, has_cgroup_v2: bool) -> CheckResult {
     }
 }
 
-fn overlay_module() -> CheckResult {
-    let is_loadable = || {
-        std::process::Command::new("modprobe")
-            .args(["-nq", "overlay"])
-            .status()
-            .is_ok_and(|end| end.success())
+fn has_file_system(name: &str) -> bool {
+    read("/proc/filesystems").contains(&format!("\t{name}\n"))
+        || std::process::Command::new("modprobe").args(["-nq", name]).status().is_ok_and(|end| end.success())
+}
+
+/// Checks for the NFS client, if a PersistentVolume or a pod uses an export.
+pub(super) async fn nfs_client(view: &raft_store::View) -> Option<Finding> {
+    let is_nfs = |source: &serde_json::Value| source["nfs"].is_object();
+    let is_used = all(view, PersistentVolume::KIND, None).iter().any(|volume| is_nfs(&volume.0["spec"]))
+        || all(view, Pod::KIND, None).iter().any(|pod| pod.list("/spec/volumes").iter().any(is_nfs));
+    if !is_used {
+        return None;
+    }
+    let found = match blocking(|| has_file_system("nfs")).await.ok()? {
+        true => Ok("the kernel has an NFS client".into()),
+        false => Err("the kernel has no NFS client, so pods with NFS volumes cannot start here: install the kernel's full module package, then run 'modprobe nfs'".into()),
     };
-    match read("/proc/filesystems").contains("\toverlay\n") || is_loadable() {
+    Some(Finding::of("nfs", found))
+}
+
+fn overlay_module() -> CheckResult {
+    match has_file_system("overlay") {
         true => Ok("vxlan, nf_tables, overlay".into()),
         false => {
             Err("overlayfs is not available: install the kernel's full module package, then run 'modprobe overlay'"

@@ -6,6 +6,7 @@
 mod images;
 mod ingresses;
 mod networks;
+mod nfs;
 mod node_ports;
 pub(crate) mod pod_security;
 mod priority;
@@ -74,6 +75,7 @@ impl Objects {
         let Some(caller) = &self.caller else { return Ok(plan) };
         pod_security::check(caller, write)?;
         sandbox::check(caller, write)?;
+        nfs::check(caller, write)?;
         node_ports::check(caller, write)?;
         priority::warn(caller, write);
         // A creation compares its namespace anyway.

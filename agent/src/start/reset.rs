@@ -44,6 +44,8 @@ pub enum ResetError {
     Runtime(#[from] runtime::OpenError),
     #[error("pod {uid} could not be removed: {why}")]
     Pod { uid: String, why: String },
+    #[error("an NFS volume is still mounted at {}: run 'umount -fl' on it, then reset again", path.display())]
+    Mounted { path: PathBuf },
     #[error("the network could not be removed: {0}")]
     Fabric(#[from] netfabric::ResetError),
     #[error("{}: {cause}", path.display())]
@@ -88,6 +90,12 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
     }
     // A link that cannot be removed leads nowhere.
     let _ = crate::server::docker_api::socket::link(config, false);
+    // The removal must not descend into an NFS server's files.
+    let nfs = config.run.join("nfs");
+    let mounted = runtime::mount_points_below(&nfs).map_err(|cause| ResetError::File { path: nfs, cause })?;
+    if let Some(path) = mounted.into_iter().next() {
+        return Err(ResetError::Mounted { path });
+    }
     remove(&config.run)?;
     Ok(())
 }

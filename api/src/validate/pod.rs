@@ -195,6 +195,7 @@ fn volumes(path: &str, spec: &Value, causes: &mut Vec<Cause>) -> Vec<String> {
         }
         causes.extend(sources.map(|source| Cause::forbidden(&format!("{at}.{source}"), why)));
         container::files(&at, volume, causes);
+        volume::check_nfs(&at, &volume["nfs"], causes);
         if volume["ephemeral"].is_object() {
             let at = format!("{at}.ephemeral.volumeClaimTemplate.spec");
             causes.extend(volume::check_claim_spec(&at, &volume["ephemeral"]["volumeClaimTemplate"]["spec"]));

@@ -5,13 +5,39 @@ use serde_json::{Value, json};
 
 use super::pod::one_of;
 use crate::errors::Cause;
+use crate::nfs;
 use crate::object::Object;
 use crate::quantity::Quantity;
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
 pub fn check_claim(object: &Object) -> Vec<Cause> {
-    check_claim_spec("spec", &object.0["spec"])
+    let mut causes = check_claim_spec("spec", &object.0["spec"]);
+    if let Some(text) = object.annotation(nfs::ANNOTATION)
+        && let Err(why) = nfs::volume_spec(&nfs::options_of(&object.0).unwrap_or_default())
+    {
+        causes.push(Cause::invalid(
+            &format!("metadata.annotations[{}]", nfs::ANNOTATION),
+            &json!(text),
+            &why,
+        ));
+    }
+    causes
+}
+
+/// Validates the `nfs` source, which may be null, of the volume at `path`.
+pub fn check_nfs(path: &str, source: &Value, causes: &mut Vec<Cause>) {
+    let text = |field: &str| source[field].as_str().unwrap_or("");
+    let found =
+        [("server", nfs::server(text("server")).err()), ("path", nfs::check_path(text("path")).err())];
+    for (field, why) in found.into_iter().filter(|_| !source.is_null()) {
+        let at = format!("{path}.nfs.{field}");
+        if text(field).is_empty() {
+            causes.push(Cause::required(&at, ""));
+        }
+        let why = why.filter(|_| field == "path" || !text(field).is_empty());
+        causes.extend(why.map(|why| Cause::invalid(&at, &json!(text(field)), why)));
+    }
 }
 
 /// Validates the claim or claim template spec at `path`.
@@ -39,6 +65,10 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
         let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
         return vec![Cause::forbidden("spec", why)];
     }
+    if old.annotation(nfs::ANNOTATION) != new.annotation(nfs::ANNOTATION) {
+        let why = "a volume's options are immutable: remove the volume and create it again";
+        return vec![Cause::forbidden(&format!("metadata.annotations[{}]", nfs::ANNOTATION), why)];
+    }
     let asked = |object: &Object| amount(&object.0["spec"]["resources"]["requests"]);
     let field = "spec.resources.requests.storage";
     match asked(new) < asked(old) {
@@ -52,10 +82,18 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
     modes("spec", spec, &mut causes);
     size("spec", "capacity", &spec["capacity"], &mut causes);
     one_of("spec", spec, "persistentVolumeReclaimPolicy", &["Delete", "Retain"], &mut causes);
-    let places = ["hostPath", "local", "csi"].map(|kind| (kind, &spec[kind]));
+    let places = ["hostPath", "local", "nfs", "csi"].map(|kind| (kind, &spec[kind]));
     let mut places = places.into_iter().filter(|(_, place)| !place.is_null());
     match (places.next(), places.next()) {
         (Some(("csi", _)), None) => {}
+        (Some(("nfs", source)), None) => {
+            check_nfs("spec", source, &mut causes);
+            if let Err(why) =
+                nfs::mount_options(object.list("/spec/mountOptions").iter().filter_map(Value::as_str))
+            {
+                causes.push(Cause::invalid("spec.mountOptions", &spec["mountOptions"], &why));
+            }
+        }
         (Some((kind, place)), None) => {
             let path = place["path"].as_str().unwrap_or("");
             if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
@@ -65,7 +103,7 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
         }
         (None, _) => causes.push(Cause::required(
             "spec",
-            "must specify a volume type: this release supports hostPath and local",
+            "must specify a volume type: this release supports hostPath, local and nfs",
         )),
         (_, Some((kind, _))) => {
             causes.push(Cause::forbidden(&format!("spec.{kind}"), "may not specify more than 1 volume type"))
@@ -81,7 +119,7 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
 pub fn check_volume_update(old: &Object, new: &Object) -> Vec<Cause> {
     let changed = |fields: &[&str]| fields.iter().any(|field| old.0["spec"][field] != new.0["spec"][field]);
     let mut causes = Vec::new();
-    if changed(&["hostPath", "local", "csi"]) {
+    if changed(&["hostPath", "local", "nfs", "csi"]) {
         let why = "spec.persistentvolumesource is immutable after creation";
         causes.push(Cause::forbidden("spec.persistentvolumesource", why));
     }

@@ -19,6 +19,7 @@ pub struct VolumeRequest {
     pub is_anonymous: bool,
     /// `KEY=VALUE`; an existing volume keeps its own.
     pub labels: Vec<String>,
+    pub options: api::nfs::DriverOptions,
 }
 
 /// Validated mounts, each with a target of its own.
@@ -99,9 +100,15 @@ impl Mounts {
             Source::Host { path, must_exist: true } if (draft.context.is_missing)(path) => Err(format!(
                 "--mount: {path} does not exist; create it, or use -v, which creates a missing directory"
             )),
-            Source::Named(name) if draft.context.reschedule => Err(format!(
-                "volume {name} is local to one node, so its container cannot be rescheduled: omit --reschedule"
-            )),
+            Source::Named(name)
+                if draft.context.reschedule
+                    && mount.options.is_empty()
+                    && !(draft.context.is_shared_volume)(name) =>
+            {
+                Err(format!(
+                    "volume {name} is local to one node, so its container cannot be rescheduled: omit --reschedule, or use an NFS volume"
+                ))
+            }
             _ => {
                 self.0.push(mount);
                 Ok(())
@@ -144,7 +151,12 @@ impl Mounts {
             let mut claim = |name: String| -> Result<Value, String> {
                 let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
                 filled.extend((!mount.no_copy).then(|| id.clone()));
-                wanted.push(VolumeRequest { name, is_anonymous, labels: mount.labels.clone() });
+                wanted.push(VolumeRequest {
+                    name,
+                    is_anonymous,
+                    labels: mount.labels.clone(),
+                    options: mount.options.clone(),
+                });
                 Ok(volume)
             };
             let mut volume = match &mount.source {

@@ -89,6 +89,7 @@ pub(super) fn pod(
         container: &|name| Err(format!("a service cannot refer to the container {name}")),
         network: &|name| Ok(name.into()),
         is_missing: &|_| false,
+        is_shared_volume: &|_| false,
         new_volume_name: &|| "anonymous".into(),
     };
     let create::Translation { mut pod, warnings, .. } = create::translate(request, &context)?;

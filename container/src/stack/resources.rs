@@ -1,9 +1,9 @@
 //! Translates a project's networks and volumes. They have the names that Compose gives them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use api::Object;
 use api::containers::{self, NAME, NAMED, names};
+use api::{Object, nfs};
 use serde_json::{Value, json};
 
 use super::keys::Keys;
@@ -15,6 +15,8 @@ use crate::labels;
 pub(super) struct Resources {
     pub networks: BTreeMap<String, Network>,
     pub volumes: BTreeMap<String, String>,
+    /// The names of the claims that every node can mount.
+    pub nfs_claims: BTreeSet<String>,
 }
 
 pub(super) struct Network {
@@ -56,8 +58,13 @@ pub(super) fn translate(
     for (key, mut keys) in project.entries("volumes") {
         let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let claim = claim(&name, &mut keys).map_err(|why| format!("volume {key}: {why}"))?;
+        let stored = find(context.existing, claim.kind(), claim.name());
+        if let Some((stored, options)) = stored.zip(nfs::options_of(&claim.0)) {
+            nfs::check_existing(&name, &stored.0, &options)?;
+        }
+        all.nfs_claims.extend(nfs::options_of(&stored.unwrap_or(&claim).0).map(|_| claim.name().into()));
         match keys.take("external") == true {
-            true if find(context.existing, claim.kind(), claim.name()).is_none() => {
+            true if stored.is_none() => {
                 return Err(format!(
                     "external volume {name} not found: create it with 'skein volume create {name}'"
                 ));
@@ -88,13 +95,11 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
 
 fn claim(name: &str, keys: &mut Keys) -> Result<Object, String> {
     // The data would be stored elsewhere than the file says.
-    if keys.text("driver").is_some_and(|driver| driver != "local") || !keys.pairs("driver_opts").is_empty() {
-        return Err(
-            "driver and driver_opts are not supported: mount the share on the node, and use a bind mount"
-                .into(),
-        );
+    if keys.text("driver").is_some_and(|driver| driver != "local") {
+        return Err("volume drivers are not supported: use the driver local, which can mount NFS".into());
     }
     let mut claim = containers::claim(&names::of_object(name)?, NAMED);
+    nfs::request(&mut claim, &keys.pairs("driver_opts").into_iter().collect())?;
     labels::store(&mut claim, keys.pairs("labels"));
     if claim.name() != name {
         claim.set_annotation(NAME, name);

@@ -169,3 +169,15 @@ fn a_service_follows_its_dependencies_and_one_that_must_complete_is_a_job() {
         ["Job", "Deployment"]
     );
 }
+
+#[test]
+fn a_global_service_can_mount_an_nfs_volume() {
+    let volumes = json!([{"type": "volume", "source": "data", "target": "/data"}]);
+    let mut project = project(json!({"volumes": volumes, "deploy": {"mode": "global"}}));
+    project["volumes"]["data"]["driver_opts"] = json!({"type": "nfs", "o": "addr=nas", "device": ":/a"});
+    let stack = on(None, project).unwrap();
+    let claim =
+        find(&stack.shared, "PersistentVolumeClaim", &api::containers::names::of_object("s_data").unwrap());
+    assert_eq!(api::nfs::options_of(&claim.unwrap().0).unwrap()["device"], ":/a");
+    assert_eq!((stack.services[0].workload.kind(), stack.warnings.len()), ("DaemonSet", 0));
+}

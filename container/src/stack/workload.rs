@@ -29,14 +29,18 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
     let replicas = replicas.or(scale).unwrap_or(1);
     let has_volume =
         pod.list("/spec/volumes").iter().any(|volume| volume.get("persistentVolumeClaim").is_some());
+    let has_local_volume =
+        crate::inspect::claims(&pod.0).any(|claim| !draft.resources.nfs_claims.contains(claim));
     let has_address = Sandbox::of(&pod)?.networks.iter().flatten().any(|endpoint| endpoint.address.is_some());
     if has_address && (replicas > 1 || kind == "DaemonSet") {
         return Err("replicas cannot share an ipv4_address: remove it".into());
     }
-    if has_volume && kind == "DaemonSet" {
-        return Err("a volume is on one node, so a global service cannot mount it: use a bind mount".into());
+    if has_local_volume && kind == "DaemonSet" {
+        return Err(
+            "a volume is on one node, so a global service cannot mount it: use a bind mount or NFS".into()
+        );
     }
-    if has_volume && draft.tie.is_none() && kind == "Deployment" {
+    if has_local_volume && draft.tie.is_none() && kind == "Deployment" {
         draft.warn("it runs on the node that has its volumes, and does not fail over");
     }
     placement::translate(draft, &mut pod, kind == "DaemonSet")?;

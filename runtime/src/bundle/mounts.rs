@@ -99,6 +99,7 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
     for bind in binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
         let mut options = vec!["rbind", "rslave", "nosuid", if bind.read_only { "ro" } else { "rw" }];
         options.extend((!allows_devices(input, bind)).then_some("rnodev"));
+        options.extend(input.spec.nfs_at(&bind.target).filter(|nfs| nfs.has("noexec")).map(|_| "noexec"));
         let tmpfs = input.spec.tmpfs.get(&bind.target).into_iter();
         options.extend(tmpfs.flat_map(|tmpfs| &tmpfs.flags).map(String::as_str));
         mounts.push(mount(&bind.target, "bind", &bind.source, &options));

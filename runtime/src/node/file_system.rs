@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use super::pod::Pod;
 use super::prepare::{self, PrepareError, Record, at};
-use super::{Inner, Runtime, blocking, mounts, namespaces, volumes};
+use super::{Inner, Runtime, blocking, mounts, namespaces, nfs, volumes};
 use crate::bundle::{self, BindMount};
 use crate::ids::{ContainerName, PodUid};
 use crate::spec::ContainerSpec;
@@ -170,6 +170,8 @@ fn running(
         return Err(FileSystemError::Frozen);
     }
     let (namespace, attempt) = mount_namespace(inner, pod, uid, name)?;
+    // The copy runs on a thread of the agent.
+    nfs::probe(inner, uid).map_err(at("open the container's volumes"))?;
     let root = namespaces::on_own_thread(|| {
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
@@ -198,7 +200,7 @@ fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem,
     let plain = mounts::handle(&paths.rootfs()).map_err(at("open the container's root"))?;
     let mut binds = prepare::pod_binds(&pod.paths, spec);
     binds.retain(|bind| bind.source.is_file());
-    binds.extend(volumes::resolve(&pod.paths, &paths, spec)?);
+    binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec)?);
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
     let root = namespaces::on_own_thread(|| assemble(&paths.rootfs(), &binds, spec.security.read_only_root));
     // A missing user may be why the container does not start, and a copy may add it.

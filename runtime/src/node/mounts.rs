@@ -65,7 +65,7 @@ pub(super) fn bind(source: &OwnedFd, target: &Path) -> io::Result<()> {
 }
 
 /// Opens a path only as a reference (`O_PATH`).
-pub(super) fn handle(path: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn handle(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     Ok(nix::fcntl::open(path, flags, nix::sys::stat::Mode::empty())?)
 }
@@ -151,12 +151,12 @@ fn delete_mount_point(point: &Path) -> io::Result<()> {
     if name.is_dir() { files::remove_tree(name) } else { files::remove_file(name) }
 }
 
-pub(super) fn make_private(point: &Path) -> io::Result<()> {
+pub(crate) fn make_private(point: &Path) -> io::Result<()> {
     Ok(mount(None::<&str>, point, None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?)
 }
 
 /// Unmounts lazily, so that an open file cannot block it. It is not an error if nothing is mounted.
-pub(super) fn unmount(target: &Path) -> io::Result<()> {
+pub(crate) fn unmount(target: &Path) -> io::Result<()> {
     match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
         Err(error) => Err(error.into()),

@@ -11,7 +11,7 @@ use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 
 use super::volumes::{self, VolumeError};
-use super::{Inner, devices, mounts, namespaces};
+use super::{Inner, devices, mounts, namespaces, nfs};
 use crate::bundle::{self, BindMount, BundleError, BundleInput, GrantedDevice, LateMounts, Origin};
 use crate::cgroup::CgroupError;
 use crate::ids::ContainerName;
@@ -39,6 +39,8 @@ pub enum PrepareError {
         "cannot mount the volume at {target}: the volume at /dev has no such path; create it on the node, or choose another mount path"
     )]
     NoMountPoint { target: String },
+    #[error("cannot mount {}, which is a {kind}, at {target}, which is not: mount a {other} there. A missing source is created as a directory", path.display())]
+    OtherKind { path: PathBuf, target: String, kind: &'static str, other: &'static str },
     #[error("cannot add the device {path}: {what}")]
     Device { path: PathBuf, what: &'static str },
     #[error("invalid image: /{name} must be a directory, not a symlink or file")]
@@ -100,14 +102,15 @@ pub(super) fn prepare(
         files::replace(&paths.message(), b"", 0o666).map_err(at("create the termination message file"))?;
         binds.push(BindMount::implicit(paths.message(), target));
     }
-    binds.extend(volumes::resolve(&pod_paths, &paths, spec)?);
+    binds.extend(volumes::resolve(inner, &pod.uid, &paths, spec)?);
     if is_new {
-        fill_volumes(&root, spec, &binds)?;
+        fill_volumes(inner, (&root, &paths.rootfs()), spec, &binds)?;
     }
     let granted = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
     binds.extend(granted.iter().filter_map(device_bind));
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
+    check_kinds(&root, &binds)?;
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
     let joined = namespaces::joined_process(inner, pod).map_err(at("join the PID namespace"))?;
     let processes = match joined.or(beside) {
@@ -137,11 +140,42 @@ pub(super) fn prepare(
     Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted })
 }
 
-fn fill_volumes(root: &OwnedFd, spec: &ContainerSpec, binds: &[BindMount]) -> Result<(), PrepareError> {
+fn fill_volumes(
+    inner: &Inner,
+    (root, rootfs): (&OwnedFd, &Path),
+    spec: &ContainerSpec,
+    binds: &[BindMount],
+) -> Result<(), PrepareError> {
     let mut filled = binds.iter().filter(|bind| spec.filled.contains(&bind.target));
     filled
-        .try_for_each(|bind| images::fill_volume(root, Path::new(&bind.target), &bind.source))
+        .try_for_each(|bind| match spec.nfs_at(&bind.target) {
+            Some(export) if export.has("ro") => Ok(()),
+            Some(_) => nfs::fill(inner, rootfs, &bind.target, &bind.source),
+            None => images::fill_volume(root, Path::new(&bind.target), &bind.source),
+        })
         .map_err(at("copy the image's files into a new volume"))
+}
+
+/// Explains why a directory cannot be mounted on a file of the image, or the reverse. The OCI runtime does not.
+fn check_kinds(root: &OwnedFd, binds: &[BindMount]) -> Result<(), PrepareError> {
+    for (index, bind) in binds.iter().enumerate().filter(|(_, bind)| bind.origin == Origin::HostPath) {
+        let is_covered =
+            binds[..index].iter().any(|outer| Path::new(&bind.target).starts_with(&outer.target));
+        let target = images::open_in_root(root, Path::new(&bind.target), OFlag::O_PATH);
+        if let Ok(target) = target.and_then(|target| fs::File::from(target).metadata())
+            && !is_covered
+            && target.is_dir() != bind.source.is_dir()
+        {
+            let (kind, other) = if target.is_dir() { ("file", "directory") } else { ("directory", "file") };
+            return Err(PrepareError::OtherKind {
+                path: bind.source.clone(),
+                target: bind.target.clone(),
+                kind,
+                other,
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Device nodes work only in the container's /dev, so a device elsewhere is a bind mount.

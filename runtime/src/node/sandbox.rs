@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::adopt;
 use super::client::ShimError;
 use super::pod::Pod;
-use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces};
+use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs};
 use crate::cgroup::CgroupError;
 use crate::ids::PodUid;
 use crate::shim::protocol::Call;
@@ -186,7 +186,10 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
         }
     }
     let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());
-    blocking(move || inner_too.cgroups.kill_pod(&uid_too)).await?;
+    blocking(move || {
+        nfs::despite_dead_servers(&inner_too, &uid_too, || inner_too.cgroups.kill_pod(&uid_too))
+    })
+    .await?;
     for _ in 0..QUIT_ROUNDS {
         // Refused as long as it has not reaped what was killed.
         if !matches!(shim.call(Call::Quit).await, Err(ShimError::Refused(_))) {
@@ -204,8 +207,10 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
 /// Gives the kernel back what a pod without a shim holds: processes, cgroups, namespaces, mounts. Blocks.
 pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
-    inner.cgroups.kill_pod(uid)?;
-    inner.cgroups.remove_pod(uid)?;
+    nfs::despite_dead_servers(inner, uid, || {
+        inner.cgroups.kill_pod(uid).and_then(|()| inner.cgroups.remove_pod(uid))
+    })?;
+    nfs::unmount_all(inner, uid).map_err(at(uid, "unmount its NFS volumes"))?;
     namespaces::unpin(&inner.paths, uid).map_err(at(uid, "release its namespaces"))?;
     for directory in [&paths.data, &paths.run] {
         mounts::unmount_below(directory).map_err(at(uid, "unmount"))?;

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
-use super::{Runtime, blocking, mounts, volume_files};
+use super::{Inner, Runtime, blocking, mounts, nfs, volume_files};
 use crate::bundle::{BindMount, Origin};
 use crate::ids::{ContainerName, PodUid, VolumeName};
-use crate::paths::{ContainerPaths, PodPaths};
+use crate::paths::ContainerPaths;
 use crate::spec::{ContainerSpec, HostPathKind, Mount, MountSource, Propagation, TmpfsOptions, VolumeFile};
 use crate::state::{ContainerStorage, StorageUsage};
 use images::files;
@@ -31,6 +31,8 @@ pub enum VolumeError {
     FileName(String),
     #[error("subPath {path:?} of the mount at {target}: {source}")]
     SubPath { path: String, target: String, source: io::Error },
+    #[error("cannot mount the NFS export {export}: {message}")]
+    Nfs { export: String, message: String },
     #[error("volume for {target}: {source}")]
     Io { target: String, source: io::Error },
 }
@@ -78,13 +80,14 @@ fn disk_usage(root: &Path) -> u64 {
 }
 
 pub(super) fn resolve(
-    pod: &PodPaths,
+    inner: &Inner,
+    uid: &PodUid,
     container: &ContainerPaths,
     spec: &ContainerSpec,
 ) -> Result<Vec<BindMount>, VolumeError> {
     let mut binds = Vec::new();
     for (index, wish) in spec.mounts.iter().enumerate() {
-        let mut source = source(pod, container, wish, spec.volume_group)?;
+        let mut source = source(inner, uid, container, spec, index)?;
         if let (Some(options), MountSource::EmptyDir { .. }) = (spec.tmpfs.get(&wish.target), &wish.source) {
             set_access(&source, options)
                 .map_err(|source| VolumeError::Io { target: wish.target.clone(), source })?;
@@ -92,7 +95,7 @@ pub(super) fn resolve(
         if wish.propagation == Propagation::Bidirectional {
             check_shared(&source, &wish.target)?;
         }
-        if let Some(sub_path) = wish.sub_path.as_deref().filter(|path| !path.is_empty()) {
+        if let Some(sub_path) = sub_path(wish).filter(|_| !matches!(wish.source, MountSource::Nfs { .. })) {
             let pin = container.attempt.join("subpaths").join(index.to_string());
             let failed = |error| VolumeError::SubPath {
                 path: sub_path.to_owned(),
@@ -120,17 +123,27 @@ fn check_shared(source: &Path, target: &str) -> Result<(), VolumeError> {
     }
 }
 
+fn sub_path(wish: &Mount) -> Option<&str> {
+    wish.sub_path.as_deref().filter(|path| !path.is_empty())
+}
+
+/// The volume of the mount with this index. For NFS, its subPath is resolved too.
 fn source(
-    pod: &PodPaths,
+    inner: &Inner,
+    uid: &PodUid,
     container: &ContainerPaths,
-    wish: &Mount,
-    group: Option<u32>,
+    spec: &ContainerSpec,
+    index: usize,
 ) -> Result<PathBuf, VolumeError> {
+    let (wish, group) = (&spec.mounts[index], spec.volume_group);
     let io = |source| VolumeError::Io { target: wish.target.clone(), source };
     match &wish.source {
         MountSource::HostPath { path, kind } => host_path(path, *kind),
+        MountSource::Nfs { name, export } => {
+            nfs::mount(inner, uid, (name, export), (&spec.name, index), sub_path(wish))
+        }
         MountSource::EmptyDir { name, memory, size_bytes } => {
-            let path = pod.volume(name);
+            let path = inner.paths.pod(uid).volume(name);
             empty_dir(&path, *memory, *size_bytes, group).map_err(io)?;
             Ok(path)
         }
@@ -237,7 +250,7 @@ pub(super) fn is_mount_point(path: &Path) -> io::Result<bool> {
     Ok(parent.is_some_and(|parent| parent.dev() != here.dev()))
 }
 
-fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Result<()> {
+pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Result<()> {
     if sub_path.components().any(|part| !matches!(part, std::path::Component::Normal(_))) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "must be relative and without '..'"));
     }
@@ -248,7 +261,11 @@ fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Result<()> {
             let made = make_dirs_in_root(&volume, sub_path)?;
             let whole = fs::metadata(format!("/proc/self/fd/{}", raw(&volume)))?;
             let made = format!("/proc/self/fd/{}", raw(&made));
-            chown(&made, None, Some(whole.gid()))?;
+            match chown(&made, None, Some(whole.gid())) {
+                // An NFS server may map root to another user.
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                changed => changed?,
+            }
             fs::set_permissions(&made, whole.permissions())?;
             open_in_root(&volume, sub_path, OFlag::O_PATH)?
         }

@@ -161,7 +161,7 @@ fn mount_options_take_effect(sh: &Shell<'_>) {
     assert_eq!(sh.run(&run("src=s,dst=/x,volume-subpath=a", "ls /x")), "inner");
     sh.fails(&run("src=s,dst=/x,readonly=True", "touch /x/w"), "Read-only file system");
     sh.fails(&run("src=s,dst=/x,readonyl", "true"), "unknown option \"readonyl\"");
-    sh.fails(&run("src=n,dst=/x,volume-opt=type=none", "true"), "volume-opt is not supported");
+    sh.fails(&run("src=n,dst=/x,volume-opt=type=none", "true"), "use a bind mount");
     assert_eq!(sh.run(&run("dst=/www,volume-nocopy", "ls /www")), "");
     let tmpfs = "sh -c 'busybox stat -c %a:%u /y; busybox grep \" /y \" /proc/mounts'";
     let shown = sh.run(&run("type=tmpfs,dst=/y,tmpfs-size=1m,tmpfs-mode=1770", tmpfs));

@@ -67,7 +67,7 @@ pub fn errors_have_dockers_form(world: &World) {
             400,
             "--runtime",
         ),
-        (r#"POST /volumes/create -d '{"Name":"v","DriverOpts":{"type":"nfs"}}'"#, 400, "not supported"),
+        (r#"POST /volumes/create -d '{"Name":"v","DriverOpts":{"type":"none"}}'"#, 400, "not supported"),
         ("POST /build -d text", 400, "not a tar archive"),
         ("GET /containers/json?filters=x", 400, "invalid parameter filters"),
         ("GET /containers/none/json", 404, "No such container"),

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use api::Object;
 use api::quantity::Quantity;
 use api::typed::{
     Container, EnvVarSource, Map, ObjectFieldSelector, Pod, Protocol, ResourceFieldSelector, Service,

@@ -375,7 +375,13 @@ impl PodTask {
                 runtime.remove_container(&self.uid, &name).await.map_err(failed)
             }
             Step::Stop { containers, grace_seconds } => tokio::select! {
-                stopped = self.resume_and_stop(pod, containers, *grace_seconds) => stopped,
+                stopped = self.resume_and_stop(pod, containers, *grace_seconds) => {
+                    // Until the pod is deleted, its unsent writes wait for the server to return.
+                    if stopped.is_err() && self.pod.borrow().as_ref().is_none_or(Object::is_deleting) {
+                        runtime.abort_nfs_requests(&self.uid).await;
+                    }
+                    stopped
+                }
                 () = self.grace_shortened(*grace_seconds) => Ok(()),
             },
             Step::Release => {

@@ -9,12 +9,12 @@ use api::typed::{
     ConfigMap, Container, HostPathType, KeyToPath, List, MountPropagation, Pod, Secret, StorageMedium,
     Volume, VolumeProjection,
 };
-use api::{Object, service_accounts};
+use api::{Object, nfs, service_accounts};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use runtime::ids::VolumeName;
-use runtime::spec::{HostPathKind, Mount, MountSource, Propagation, VolumeFile};
-use serde_json::Value;
+use runtime::spec::{HostPathKind, Mount, MountSource, NfsExport, Propagation, VolumeFile};
+use serde_json::{Value, json};
 
 use super::environment::{expanded, own_value};
 use super::fields::non_empty;
@@ -47,10 +47,12 @@ pub fn mounts(
             )));
         }
         let root = if mount.mount_path().starts_with('/') { "" } else { "/" };
+        let source = source(volume, pod, context)?;
         Ok(Mount {
-            source: source(volume, pod, context)?,
+            read_only: mount.read_only()
+                || matches!(&source, MountSource::Nfs { export, .. } if export.has("ro")),
+            source,
             target: format!("{root}{}", mount.mount_path()),
-            read_only: mount.read_only(),
             sub_path: sub_path.or_else(|| non_empty(mount.sub_path()).map(String::from)),
             propagation: match mount.mount_propagation() {
                 MountPropagation::None => Propagation::Private,
@@ -97,6 +99,9 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
         };
         return Ok(MountSource::HostPath { path: host.path().into(), kind });
     }
+    if volume.json()["nfs"].is_object() {
+        return Ok(MountSource::Nfs { name, export: export(volume.json()).map_err(SpecError::Invalid)? });
+    }
     let files = match files(volume, pod, context) {
         // Most containers never read the token that they did not ask for. It appears once it is issued.
         Err(SpecError::Token(_)) if service_accounts::is_automounted(volume) => {
@@ -106,6 +111,26 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
     };
     let files = files?.ok_or_else(|| unsupported("a volume of type", volume.json()))?;
     Ok(MountSource::Files { name, files, memory: holds_secrets(volume) })
+}
+
+/// The pod volume that stands for a PersistentVolume, if that is an NFS export. It has the extra field `mountOptions`.
+pub fn of_nfs_volume(name: &str, volume: &Object) -> Option<Value> {
+    let spec = &volume.0["spec"];
+    spec["nfs"]
+        .is_object()
+        .then(|| json!({"name": name, "nfs": spec["nfs"], "mountOptions": spec["mountOptions"]}))
+}
+
+/// This validates again, because older releases stored pods with any `nfs` source.
+fn export(volume: &Value) -> Result<NfsExport, String> {
+    let (server, path) = ["server", "path"].map(|field| volume["nfs"][field].as_str().unwrap_or("")).into();
+    nfs::check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
+    let options = volume["mountOptions"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    Ok(NfsExport {
+        server: nfs::server(server).map_err(|why| format!("the NFS server {server:?} {why}"))?.into(),
+        path: path.into(),
+        options: nfs::mount_options(options.chain((volume["nfs"]["readOnly"] == true).then_some("ro")))?,
+    })
 }
 
 fn unsupported(what: &str, document: &Value) -> SpecError {
@@ -246,7 +271,6 @@ pub fn changing(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn files_of(volume: Value) -> Result<Option<Files>, SpecError> {
         let pod = Object(json!({"metadata": {"name": "p", "labels": {"b": "2", "a": "1"}}, "spec": {}}));
@@ -294,6 +318,21 @@ mod tests {
         assert_eq!((mount_of(""), mount_of("Memory")), (Ok(1), Ok(1)));
         let message = mount_of("HugePages-2Mi").unwrap_err().to_string();
         assert_eq!(message, "an emptyDir of medium HugePages-2Mi is not supported in this release");
+    }
+
+    #[test]
+    fn a_read_only_export_is_mounted_read_only_with_its_options() {
+        let source = json!({"server": "nas", "path": "/a", "readOnly": true});
+        let stored = Object(json!({"spec": {"nfs": source, "mountOptions": ["soft,nfsvers=3"]}}));
+        let pod = Object(json!({"spec": {"volumes": [of_nfs_volume("v", &stored)]}}));
+        let container = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        let found = context(|context| mounts(&pod, Container::new(&container), &[], context)).unwrap();
+        let MountSource::Nfs { export, .. } = &found[0].source else { panic!("{found:?}") };
+        assert_eq!(
+            (export.to_string(), export.options.join(",")),
+            ("nas:/a".into(), "soft,vers=3,ro".into())
+        );
+        assert!(found[0].read_only);
     }
 
     #[test]

@@ -82,17 +82,16 @@ fn list(call: &Call, view: &View) -> Outcome {
 }
 
 async fn create(call: &Call, request: Value) -> Outcome {
-    let has_options = request["DriverOpts"].as_object().is_some_and(|options| !options.is_empty());
-    if has_options || !matches!(request["Driver"].as_str(), None | Some("" | "local")) {
-        return Err(invalid(
-            "volume drivers and their options are not supported: mount the device or share on the node, and use a bind mount",
-        ));
+    if !matches!(request["Driver"].as_str(), None | Some("" | "local")) {
+        return Err(invalid("volume drivers are not supported: use the driver local, which can mount NFS"));
     }
     let given = request["Name"].as_str().filter(|name| !name.is_empty());
     let name = given.map_or_else(|| containers::anonymous_name(clock::random_u64), String::from);
     let labels = request["Labels"].as_object().into_iter().flatten();
     let labels = labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
-    let volume = VolumeRequest { name, is_anonymous: given.is_none(), labels };
+    let options = request["DriverOpts"].as_object().into_iter().flatten();
+    let options = options.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").into())).collect();
+    let volume = VolumeRequest { name, is_anonymous: given.is_none(), labels, options };
     call.scope().provide(&call.view().await?, &volume, call.node()).await?;
     Ok(http::json(201, &described(call, &call.view().await?, &volume.name)?))
 }

@@ -144,6 +144,9 @@ impl Scope<'_> {
             container: &|word| self.container(view, word),
             network: &|word| self.network(view, word),
             is_missing: &|path| is_here && !DOCKERS.contains(&path) && !Path::new(path).exists(),
+            is_shared_volume: &|name| {
+                names::of_object(name).is_ok_and(|claim| self.volume(view, &claim)["Options"].is_object())
+            },
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
         let mut new = create::translate(request, &context)?;
@@ -220,7 +223,8 @@ impl Scope<'_> {
     pub async fn provide(&self, view: &View, volume: &VolumeRequest, node: &str) -> Result<(), ApiError> {
         let (kind, name) = (PersistentVolumeClaim::KIND, &volume.name);
         let claim = names::of_object(name).map_err(ApiError::BadRequest)?;
-        if stored(view, kind, self.namespace, &claim).is_some() {
+        if let Some(existing) = stored(view, kind, self.namespace, &claim) {
+            api::nfs::check_existing(name, &existing.0, &volume.options).map_err(ApiError::BadRequest)?;
             return match self.volume(view, &claim)["Node"].as_str().unwrap_or("") {
                 own if own.is_empty() || node.is_empty() || own == node => Ok(()),
                 own => Err(ApiError::BadRequest(format!(
@@ -238,6 +242,7 @@ impl Scope<'_> {
         let mut claim = containers::claim(&claim, if volume.is_anonymous { ANONYMOUS } else { NAMED });
         labels::store(&mut claim, labels::parse(&volume.labels));
         claim.set_annotation(NAME, name);
+        api::nfs::request(&mut claim, &volume.options).map_err(ApiError::BadRequest)?;
         match self.objects(kind).create(kind, self.namespace, claim.0.into(), WriteOptions::default()).await {
             Ok(_) | Err(ApiError::AlreadyExists { .. }) => Ok(()),
             Err(error) => Err(error),

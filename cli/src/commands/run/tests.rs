@@ -42,6 +42,7 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         },
         network: &|word| Ok(if word.is_empty() { "default" } else { word }.into()),
         is_missing: &|path| path == "/none",
+        is_shared_volume: &|_| false,
         new_volume_name: &|| "generated".into(),
     };
     create::translate(request::of(&run.flags, run.detach, &environment)?, &context)

@@ -1,0 +1,54 @@
+//! Checks the NFS exports that a write adds.
+//!
+//! A node mounts an export from its own address, and the server then trusts any user ID. Whoever may name an export
+//! can therefore read every export of the cluster, as if they could create PersistentVolumes.
+
+use api::errors::ApiError;
+use api::pod_security::Level;
+use api::typed::{PersistentVolume, PersistentVolumeClaim, StatefulSet};
+use api::{Object, nfs};
+use raft_store::version;
+use serde_json::Value;
+
+use super::{Write, pod_security};
+use crate::access::{Attributes, Caller};
+
+pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
+    let old = write.old.map(|old| exports(write, old)).unwrap_or_default();
+    let mut added = exports(write, write.new);
+    added.retain(|export| !old.contains(export));
+    if added.is_empty() {
+        return Ok(());
+    }
+    if write.view.version() < version::NFS {
+        let why = "NFS volumes require all nodes to be upgraded: 'skein cluster status' shows which are not";
+        return Err(ApiError::Unavailable(why.into()));
+    }
+    // A pod that may have a hostPath volume gains nothing from an nfs one.
+    let is_privileged = write.templates().is_some()
+        && pod_security::policy(write.view, write.new.namespace()).enforce.level < Level::Baseline;
+    if is_privileged || caller.may(&Attributes::kind("create", PersistentVolume::KIND)) {
+        return Ok(());
+    }
+    Err(write.denied(format!(
+        "User {:?} cannot name an NFS export without permission to create persistentvolumes: ask an administrator for a PersistentVolume, and claim it",
+        caller.user.name
+    )))
+}
+
+/// The `nfs` sources in an object, and the options of the claims that it is or has templates for.
+fn exports<'a>(write: Write<'_>, object: &'a Object) -> Vec<&'a Value> {
+    let options = |claim: &'a Value| &claim["metadata"]["annotations"][nfs::ANNOTATION];
+    let mut all = match write.kind.id() {
+        PersistentVolume::ID => vec![&object.0["spec"]["nfs"]],
+        PersistentVolumeClaim::ID => vec![options(&object.0)],
+        StatefulSet::ID => object.list("/spec/volumeClaimTemplates").iter().map(options).collect(),
+        _ => Vec::new(),
+    };
+    let template = api::pod_security::template(write.kind, object);
+    for volume in template.into_iter().flat_map(|pod| pod.spec().volumes()).map(|volume| volume.json()) {
+        all.extend([&volume["nfs"], options(&volume["ephemeral"]["volumeClaimTemplate"])]);
+    }
+    all.retain(|export| !export.is_null());
+    all
+}

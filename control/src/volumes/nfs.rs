@@ -1,0 +1,29 @@
+//! Gives the claim of a Docker volume with NFS options a PersistentVolume for its export. The volume is only a
+//! description, and deleting it leaves the server's files alone.
+
+use api::Object;
+use api::typed::{PersistentVolume, PersistentVolumeClaim};
+use serde_json::json;
+
+use super::binding::{self, Binding};
+use super::directory::PROVISIONED_BY;
+use crate::key::ObjectKey;
+use crate::step::Context;
+use crate::template;
+
+/// `None` if the claim names no export.
+pub fn provision(cx: &Context<'_>, key: &ObjectKey, claim: &Object) -> Option<Binding> {
+    let options = api::nfs::options_of(&claim.0).filter(|_| cx.version >= raft_store::version::NFS)?;
+    let (mut spec, asked) = (api::nfs::volume_spec(&options).ok()?, PersistentVolumeClaim::of(claim).spec());
+    spec["capacity"] = json!({"storage": asked.resources().requests().json()["storage"]});
+    spec["accessModes"] = asked.access_modes().json().clone();
+    spec["persistentVolumeReclaimPolicy"] = json!("Delete");
+    let name = format!("pvc-{}", claim.uid());
+    let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: api::nfs::ANNOTATION}}, "spec": spec});
+    let new = template::complete(cx, PersistentVolume::KIND, "", Object(volume));
+    Some(Binding { is_provisioned: true, ..binding::bind(cx, (key, claim), new.key, new.object) })
+}
+
+pub fn is_provisioned(volume: &Object) -> bool {
+    volume.annotation(PROVISIONED_BY) == Some(api::nfs::ANNOTATION)
+}

@@ -1,0 +1,149 @@
+//! A pod's NFS mounts. Only [`crate::nfs`] touches them, in a child process that is abandoned when it falls silent.
+//!
+//! The mount points lie outside the pod's directories and are removed only with `rmdir` and `unlink`, so no cleanup
+//! can descend into a server's files. All calls block, for a limited time.
+
+use std::fs;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{ChildStdout, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use images::files;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
+
+use super::{Inner, Runtime, VolumeError, blocking, executable, mounts};
+use crate::ids::{ContainerName, PodUid, VolumeName};
+use crate::nfs::Job;
+use crate::spec::NfsExport;
+
+/// How long the helper may be silent.
+const SILENCE_MS: u16 = 20_000;
+
+impl Runtime {
+    /// Fails the pending requests of a pod's NFS mounts whose servers are down, which discards unsent writes. A killed
+    /// process that has such writes cannot exit otherwise.
+    pub async fn abort_nfs_requests(&self, uid: &PodUid) {
+        let (inner, uid) = (Arc::clone(&self.inner), uid.clone());
+        blocking(move || abort(&inner, &uid)).await;
+    }
+}
+
+/// Mounts a volume for one of a container's mounts, given by its index, and returns the path to bind.
+pub(super) fn mount(
+    inner: &Inner,
+    uid: &PodUid,
+    (name, export): (&VolumeName, &NfsExport),
+    (container, index): (&ContainerName, usize),
+    sub_path: Option<&str>,
+) -> Result<PathBuf, VolumeError> {
+    let failed = |message| VolumeError::Nfs { export: export.to_string(), message };
+    let directory = inner.paths.nfs(uid);
+    files::private_dir(&directory).map_err(|error| failed(error.to_string()))?;
+    let point = directory.join(format!("volume_{name}"));
+    let sub_path = sub_path.map(|path| (path.into(), directory.join(format!("subpath_{container}_{index}"))));
+    let source = sub_path.as_ref().map_or(&point, |(_, pin)| pin).clone();
+    run(inner, &Job::Mount { export: export.clone(), point, sub_path }).map(|()| source).map_err(failed)
+}
+
+/// Copies the files at `target` in a container's root into a volume, if that is empty.
+pub(super) fn fill(inner: &Inner, root: &Path, target: &str, point: &Path) -> io::Result<()> {
+    let job = Job::Fill { root: root.into(), target: target.into(), point: point.into() };
+    run(inner, &job).map_err(io::Error::other)
+}
+
+/// Fails unless the servers of all of a pod's mounts answer.
+pub(super) fn probe(inner: &Inner, uid: &PodUid) -> io::Result<()> {
+    with_points(inner, uid, |points| Job::Probe { points }).map(drop)
+}
+
+/// See [`Runtime::abort_nfs_requests`]. Returns whether the pod has NFS mounts.
+fn abort(inner: &Inner, uid: &PodUid) -> bool {
+    with_points(inner, uid, |points| Job::Abort { points, unmount: false }).unwrap_or_else(|error| {
+        tracing::warn!(%uid, %error, "cannot abort a pod's NFS requests");
+        true
+    })
+}
+
+/// Runs a step that needs a pod's killed processes to be gone, and repeats it if they may have waited for a server.
+pub(super) fn despite_dead_servers<E>(
+    inner: &Inner,
+    uid: &PodUid,
+    step: impl Fn() -> Result<(), E>,
+) -> Result<(), E> {
+    step().or_else(|error| if abort(inner, uid) { step() } else { Err(error) })
+}
+
+/// Unmounts the volumes of a pod that has no processes, and removes their mount points.
+pub(super) fn unmount_all(inner: &Inner, uid: &PodUid) -> io::Result<()> {
+    let directory = inner.paths.nfs(uid);
+    if !directory.exists() {
+        return Ok(());
+    }
+    with_points(inner, uid, |points| Job::Abort { points, unmount: true })?;
+    for point in files::names(&directory)?.into_iter().map(|name| directory.join(name)) {
+        fs::remove_dir(&point).or_else(|error| match error.kind() {
+            io::ErrorKind::NotADirectory => fs::remove_file(&point),
+            _ => Err(error),
+        })?;
+    }
+    fs::remove_dir(directory)
+}
+
+/// Runs a job on a pod's mounts, and returns whether it has any.
+fn with_points(inner: &Inner, uid: &PodUid, job: impl FnOnce(Vec<PathBuf>) -> Job) -> io::Result<bool> {
+    let mut points = mounts::mount_points_below(&inner.paths.nfs(uid))?;
+    // Unmounting a volume takes along the mounts inside it.
+    points.dedup_by(|inside, outer| inside != outer && inside.starts_with(outer));
+    if points.is_empty() {
+        return Ok(false);
+    }
+    run(inner, &job(points)).map(|()| true).map_err(io::Error::other)
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the thread ends with the helper, which may take minutes to exit"
+)]
+fn run(inner: &Inner, job: &Job) -> Result<(), String> {
+    let job = serde_json::to_string(job).map_err(|error| error.to_string())?;
+    let mut command = Command::new(executable::path(&inner.executable));
+    command.arg0("skein").args(["nfs-helper", &job]).env_clear();
+    let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let mut child = spawned.map_err(|error| format!("cannot start the NFS helper: {error}"))?;
+    let outcome = child.stdout.take().map_or(Ok(()), listen);
+    let _ = child.kill();
+    let _ = std::thread::Builder::new().name("nfs-reaper".into()).spawn(move || child.wait());
+    outcome
+}
+
+/// Reads the helper's output up to its last line.
+fn listen(mut output: ChildStdout) -> Result<(), String> {
+    let (mut said, mut chunk) = (Vec::new(), [0; 512]);
+    let cut_short = loop {
+        if said.ends_with(b"\n.\n") {
+            break None;
+        }
+        match poll(&mut [PollFd::new(output.as_fd(), PollFlags::POLLIN)], SILENCE_MS) {
+            Err(Errno::EINTR) => continue,
+            Ok(0) => {
+                let seconds = Duration::from_millis(SILENCE_MS.into()).as_secs();
+                break Some(format!(
+                    "the NFS server did not answer within {seconds} s: check that it is up and that the node can reach it"
+                ));
+            }
+            _ => {}
+        }
+        match output.read(&mut chunk) {
+            Ok(count @ 1..) => said.extend(&chunk[..count]),
+            _ => break Some("the NFS helper exited unexpectedly".into()),
+        }
+    };
+    let said = String::from_utf8_lossy(&said);
+    let failure = said.lines().rev().find_map(|line| line.strip_prefix('!')).filter(|text| !text.is_empty());
+    failure.map(String::from).or(cut_short).map_or(Ok(()), Err)
+}

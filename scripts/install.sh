@@ -45,6 +45,8 @@ if [[ $file = *.deb ]]; then
     exec /usr/bin/skein version
 fi
 
+command -v restic >/dev/null || echo "note: 'skein backup' needs restic on every node: apt install restic" >&2
+
 [ "$(dpkg-query -W -f='${db:Status-Status}' skein 2>/dev/null)" != installed ] || fail "skein is installed as a package: use the .deb"
 # Beside the old file, then over it: the old one may be running.
 new=$(mktemp -d /usr/local/bin/.skein.XXXXXX)

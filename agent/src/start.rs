@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info, warn};
 
-use creation::{init, restore_cluster};
+use creation::{Keys, init, restore_cluster, restore_from_repository};
 use host_network::Origin;
 use wiring::start;
 
@@ -74,6 +74,8 @@ pub enum RunError {
     InvalidResponse(String),
     #[error("the backup cannot be restored: {0}")]
     Restore(#[from] restore::RestoreError),
+    #[error("the backup cannot be restored: {0}")]
+    Repository(#[from] crate::backups::BackupError),
     #[error(transparent)]
     Keyring(#[from] keyring::SealError),
     #[error("cannot use the backup's keyring: {0}")]
@@ -101,6 +103,7 @@ enum SetupCommand {
     Init { name: Option<String>, network: ClusterNetwork },
     Join { address: SocketAddr, token: Token, name: Option<String> },
     Restore { upload: Upload, name: Option<String>, recovery_key: Option<SealKey> },
+    RestoreFromRepository(skein_v1::ClusterRestore),
 }
 
 type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
@@ -258,6 +261,10 @@ async fn answer_unjoined(
     if user.is_none() {
         return http::status(&ApiError::Unauthorized);
     }
+    if request.method() == Method::POST && request.uri().path() == "/skein/v1/backup-search" {
+        let found = server::skein_api::backups::search(&config, request).await;
+        return found.unwrap_or_else(|error| http::status(&error));
+    }
     match request_setup(&config, requests, request).await {
         Ok(value) => http::json(200, &value),
         Err(error) => http::status(&error),
@@ -299,6 +306,9 @@ async fn request_setup(
             let token = Token::parse(&token).map_err(|error| bad(&error))?;
             let address = parse_address(&text).ok_or_else(|| bad(&format!("invalid address \"{text}\": use IP or IP:PORT")))?;
             SetupCommand::Join { address, token, name }
+        }
+        (Method::POST, "/skein/v1/backup-restore") => {
+            SetupCommand::RestoreFromRepository(serde_json::from_slice(&body).map_err(|error| bad(&error))?)
         }
         _ => return Err(ApiError::Unavailable("this machine is not a member of a cluster: run 'skein init' or 'skein join ADDRESS --token TOKEN'".into())),
     };
@@ -378,8 +388,9 @@ async fn attempt(
         SetupCommand::Init { name, network } => init(config, name, network).await,
         SetupCommand::Join { address, token, name } => join_cluster(config, address, &token, name).await,
         SetupCommand::Restore { upload, name, recovery_key } => {
-            restore_cluster(config, &upload, name, recovery_key.as_ref()).await
+            restore_cluster(config, &upload, name, Keys::Recovery(recovery_key.as_ref())).await
         }
+        SetupCommand::RestoreFromRepository(request) => restore_from_repository(config, request).await,
     };
     // A failed attempt's files would block the next one, but running drivers still need them.
     result.inspect_err(|error| {

@@ -4,6 +4,7 @@ mod address_pool;
 mod agent;
 mod apply;
 mod auth;
+mod backup;
 mod build;
 mod change;
 mod chaos;
@@ -107,6 +108,9 @@ enum Command {
     /// Rehearse node failures on this cluster.
     #[command(subcommand)]
     Chaos(chaos::Chaos),
+    /// Back up the cluster state, images and volumes to a directory or S3, and restore them.
+    #[command(subcommand)]
+    Backup(backup::Backup),
     /// Show a summary of the cluster's nodes, pods and images.
     Info,
     /// Open the web console, served on this machine with your own rights.
@@ -307,6 +311,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Upgrade(upgrade) => upgrade.run(&client).await?,
         Command::Token(token) => token.run(&client).await?,
         Command::Cluster(cluster) => return cluster.run(&client).await,
+        Command::Backup(backup) => return backup.run(&client).await,
         Command::Chaos(chaos) => return chaos.run(&client).await,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,

@@ -56,6 +56,11 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "Some images are {{ $labels.state }}. See 'skein cluster status'."}
+      - alert: SkeinBackupFailing
+        expr: max(skein_backup_overdue) > 0 or max(skein_backup_last_result{result!="complete"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "The last backup failed, is partial or is overdue. See 'skein backup status'."}
       - alert: SkeinDnsFailures
         expr: sum by (node) (rate(skein_dns_responses_total{code="SERVFAIL"}[5m])) / sum by (node) (rate(skein_dns_responses_total[5m])) > 0.1
         for: 10m

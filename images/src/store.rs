@@ -95,6 +95,11 @@ impl ImageStore {
         File::open(&path).map_err(at("open blob", &path))
     }
 
+    /// Gives a blob a second name on the same file system, which outlasts its removal.
+    pub fn link(&self, digest: &Digest, to: &Path) -> io::Result<()> {
+        fs::hard_link(self.blob(digest), to)
+    }
+
     /// Lists all blobs with their sizes.
     pub fn list(&self) -> Result<Vec<(Digest, u64)>, StoreError> {
         let names = files::names(&self.blobs).map_err(at("list", &self.blobs))?;

@@ -226,6 +226,7 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
 const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/access/tokens/claims.rs", 2, Ok("service-account-token")),
     ("agent/src/access/tokens/issue.rs", 1, Err("derived JSON of an authenticated member")),
+    ("agent/src/backups.rs", 1, Err("derived JSON of an authenticated member, or of restic")),
     ("agent/src/doctor.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
     ("agent/src/drills.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/drills/target.rs", 1, Err("derived JSON of an authenticated member")),
@@ -272,7 +273,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/server/skein_api.rs", 1, Err("derived JSON, from administrators")),
     ("agent/src/server/skein_api/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/src/server/skein_api/maintenance.rs", 1, Err("any JSON, from administrators")),
-    ("agent/src/start.rs", 2, Err("derived JSON, from root")),
+    ("agent/src/start.rs", 3, Err("derived JSON, from root")),
     (
         "agent/src/webhooks.rs",
         1,

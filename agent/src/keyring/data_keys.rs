@@ -10,7 +10,7 @@ use api::keys;
 use api::kinds::Kind;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use raft_store::{Entry, NodeId, View, version};
+use raft_store::{NodeId, View, version};
 
 use super::seal::SealKey;
 use super::secrets::generation_of;
@@ -111,6 +111,9 @@ impl KeyAccess {
 /// The field of a stored object that holds its encrypted part, in base64.
 pub const SEALED: &str = "sealed";
 
+/// The key of the backup settings, whose credentials are encrypted like a Secret.
+pub const BACKUP_SETTINGS: &str = "s/backup-repository";
+
 /// Whether objects of this kind are stored encrypted.
 pub fn is_encrypted(kind: &Kind) -> bool {
     kind == api::typed::Secret::KIND
@@ -121,9 +124,10 @@ pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
     let sealing = api::KINDS.iter().filter(|kind| is_encrypted(kind));
     let prefixes: Vec<String> = sealing.map(|kind| keys::prefix(kind, None)).collect();
     let entries = prefixes.iter().flat_map(|prefix| view.prefix(prefix.as_bytes(), None));
-    let generation = |entry: &Entry| {
-        let object = decode_object(entry).ok()?;
-        generation_of(&STANDARD.decode(object.0[SEALED].as_str()?).ok()?)
-    };
-    entries.filter_map(generation).collect()
+    let settings = view.get(BACKUP_SETTINGS.as_bytes());
+    let settings = settings.and_then(|entry| serde_json::from_slice(entry.value()).ok());
+    let objects = entries.filter_map(|entry| Some(decode_object(entry).ok()?.0));
+    let generation =
+        |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED].as_str()?).ok()?);
+    objects.chain(settings).filter_map(generation).collect()
 }

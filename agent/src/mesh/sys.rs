@@ -1,4 +1,4 @@
-//! Wrappers for tokio calls whose safety the caller must guarantee. The only unsafe code in this crate.
+//! Wrappers for tokio calls whose safety the caller must guarantee.
 #![allow(unsafe_code)]
 
 use std::io;

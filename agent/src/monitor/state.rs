@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::PoisonError;
 
+use api::skein_v1::BackupResult;
 use api::typed::{ConditionStatus, PersistentVolume, PersistentVolumeClaim, Pod};
 use api::{Object, keys};
 use control::directory::{provisioned_path, volume_node};
@@ -81,6 +82,7 @@ pub async fn page(monitor: &Monitor) -> String {
     }
     if cluster.store.leader() == Some(cluster.me()) {
         objects(&mut page, monitor, &view);
+        backups(&mut page, &view);
     }
     disks(&mut page, cluster, &view).await;
     page.text()
@@ -179,6 +181,27 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
         "skein_images_at_risk",
         "Images with too few copies. Reported by the leader",
         by("state", images),
+    );
+}
+
+fn backups(page: &mut Page, view: &View) {
+    let Some(health) = crate::backups::health(view) else { return };
+    let results = [BackupResult::Complete, BackupResult::Partial, BackupResult::Failed];
+    let results = results.map(|result| (result.as_str(), usize::from(health.last_result == Some(result))));
+    page.add(
+        "skein_backup_last_result",
+        "How the last backup ended. Reported by the leader",
+        by("result", results),
+    );
+    page.gauge(
+        "skein_backup_overdue",
+        "Whether a backup is overdue. Reported by the leader",
+        f64::from(health.overdue),
+    );
+    page.gauge(
+        "skein_backup_last_success_timestamp_seconds",
+        "When the last complete or partial backup started. Reported by the leader",
+        health.last_success.map_or(0.0, |time| time.as_second() as f64),
     );
 }
 

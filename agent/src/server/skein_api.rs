@@ -167,7 +167,9 @@ pub async fn answer(
         (Method::DELETE, ["drills", name]) => drills::stop(&server.drills, caller, Some(name)).await,
         (Method::PUT, ["drill-settings"]) => drills::configure(&server.drills, caller, request).await,
         (Method::GET, ["volume-moves"]) => http::reply(200, &server.mover.list().await?),
-        (Method::POST, ["volume-moves"]) => http::reply(201, &server.mover.start(read(request).await?, None).await?),
+        (Method::POST, ["volume-moves"]) => {
+            http::reply(201, &server.mover.start(read(request).await?, None).await?)
+        }
         (Method::GET, ["volume-moves", id]) => http::reply(200, &server.mover.status(id).await?),
         (Method::DELETE, ["volume-moves", id]) => http::reply(200, &server.mover.cancel(id).await?),
         (Method::PUT, ["voters"]) => maintenance::pin_voters(&cluster.store, request).await,

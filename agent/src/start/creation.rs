@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use api::network::{ClusterNetwork, SETTINGS_KEY};
+use api::skein_v1::ClusterRestore;
 use api::typed::Namespace;
 use api::{Object, duration, keys};
 use control::rebalance;
@@ -14,15 +15,15 @@ use tracing::info;
 use super::host_network::{self, Origin};
 use super::wiring::start;
 use super::{RunError, SetupResponse, membership, own_name, restore};
+use crate::backups::disaster::{self, Fetched};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::identity::pki::{self, Authority};
 use crate::identity::roster::{Member, id_of_key};
 use crate::identity::{self, Identity, roster};
-use crate::keyring::holders::Keys;
 use crate::keyring::seal::SealKey;
-use crate::keyring::{self, Ring, Secrets, signing};
+use crate::keyring::{self, Ring, Secrets, holders, signing};
 use crate::members;
 use crate::mesh::wire::JoinRequest;
 use crate::node::images::copies::repair;
@@ -43,7 +44,7 @@ struct NewCluster {
 impl NewCluster {
     /// Saves the sealed keyring, which this node writes to the store once it is the leader.
     fn seal(&self, config: &Config) -> Result<(), RunError> {
-        let to = Keys::from([(self.identity.member.node_id(), self.seal_key.public())]);
+        let to = holders::Keys::from([(self.identity.member.node_id(), self.seal_key.public())]);
         let recovery = Some(self.recovery_key.public());
         let ring = Ring::seal(&self.identity.cluster, &self.secrets, &to, recovery, keyring::fresh)?;
         Ok(keyring::write_first(&config.data, &ring)?)
@@ -118,17 +119,44 @@ pub(super) async fn init(
     Ok((server, SetupResponse { warnings, ..answer }))
 }
 
+/// Where the data keys of a restored state come from.
+#[derive(Clone, Copy)]
+pub(super) enum Keys<'a> {
+    /// Its own keyring. Without a recovery key, they are lost.
+    Recovery(Option<&'a SealKey>),
+    Repository(&'a Fetched),
+}
+
+pub(super) async fn restore_from_repository(
+    config: &Config,
+    request: ClusterRestore,
+) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
+    let name = own_name(config, request.name.clone())?;
+    let state = Upload(config.data.join("uploads").join(clock::uuid()));
+    let fetched = disaster::fetch(config, request, &state.0).await?;
+    let (server, answer) = restore_cluster(config, &state, Some(name), Keys::Repository(&fetched)).await?;
+    Ok((server, SetupResponse { backup: fetched.id().into(), ..answer }))
+}
+
 pub(super) async fn restore_cluster(
     config: &Config,
     upload: &Upload,
     name: Option<String>,
-    recovery_key: Option<&SealKey>,
+    keys: Keys<'_>,
 ) -> Result<(Arc<ApiServer>, SetupResponse), RunError> {
     let backup = restore::Backup::read(&upload.0)?;
-    let warnings = host_network::check(backup.network(), Origin::Cluster).await?;
+    let mut warnings = host_network::check(backup.network(), Origin::Cluster).await?;
     let mut new = generate(config, name, backup.network())?;
-    let restored = backup.restore(&config.data, &new.identity)?;
-    if let Some(key) = recovery_key {
+    let mut changes = TransactionBuilder::new();
+    if let Keys::Repository(fetched) = keys {
+        warnings.extend(fetched.restore_images(&config.data).await?);
+        warnings.extend(fetched.warnings());
+        new.secrets.import_data_keys(&fetched.keys, keyring::fresh());
+        changes =
+            fetched.changes(&backup.view(), &new.secrets, &new.identity.cluster, &new.identity.member.name);
+    }
+    let restored = backup.restore(&config.data, &new.identity, changes.build())?;
+    if let Keys::Recovery(Some(key)) = keys {
         let ring = restored.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
         let old = ring.open_by_recovery(&restored.cluster, key)?;
         new.secrets.import_data_keys(&old, keyring::fresh());
@@ -154,7 +182,7 @@ pub(super) async fn restore_cluster(
     // The backup's holder lists describe the old cluster. The leader corrects whatever this misses.
     let _ = tokio::time::timeout(timing::REQUEST_DEADLINE, repair::correct_holders(&server.images)).await;
     answer.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
-    answer.secrets_kept = Some(recovery_key.is_some());
+    answer.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
     answer.warnings = warnings;
     answer.from = restored.cluster;
     answer.objects = Some(restored.objects);

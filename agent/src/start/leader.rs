@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::backups::{self, Backups};
 use crate::identity::credential::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::failure_detector::lead;
@@ -20,6 +21,7 @@ pub async fn run(
     images: Arc<Images>,
     monitor: Arc<Monitor>,
     credential: Credential,
+    backups: Arc<Backups>,
 ) {
     let cluster = &keyring.cluster;
     let mut leadership = cluster.store.leadership();
@@ -38,6 +40,7 @@ pub async fn run(
                 () = versions::run(&cluster.store, epoch) => {}
                 () = crate::access::keeper::run(cluster) => {}
                 () = crate::server::aggregation::keeper::run(&images.objects, &credential) => {}
+                () = backups::runs::lead(&backups, epoch) => {}
                 () = sessions::run(&cluster.store) => {}
                 _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
             }

@@ -80,6 +80,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         crate::node::build::cache::DIRECTORIES,
         "pods",
         "uploads",
+        crate::backups::restic::DIRECTORY,
         "audit",
     ];
     for directory in directories {

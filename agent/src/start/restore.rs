@@ -13,6 +13,7 @@ use raft_store::{Config as ReplicaConfig, FileDisk, FileDiskError, Transaction, 
 use serde_json::json;
 
 use crate::access::credentials;
+use crate::backups::disaster;
 use crate::clock;
 use crate::identity::roster::{Member, PREFIX, TOKENS};
 use crate::identity::stores::Stores;
@@ -66,10 +67,20 @@ impl Backup {
         identity::stored_network(&self.state.view())
     }
 
-    /// Creates the first member's store in `data`.
-    pub fn restore(self, data: &Path, identity: &Identity) -> Result<Restored, RestoreError> {
+    pub fn view(&self) -> View {
+        self.state.view()
+    }
+
+    /// Creates the first member's store in `data`, with the `further` changes.
+    pub fn restore(
+        self,
+        data: &Path,
+        identity: &Identity,
+        further: Transaction,
+    ) -> Result<Restored, RestoreError> {
         let view = self.state.view();
-        let changes = changes(&view, &identity.member, &self.cluster);
+        let mut changes = changes(&view, &identity.member, &self.cluster);
+        changes.ops.extend(further.ops);
         let config = ReplicaConfig::new(identity.member.node_id(), identity.store_id(0), clock::random_u64());
         let stores = Stores::in_data_dir(data);
         stores.make()?;
@@ -82,7 +93,7 @@ impl Backup {
 
 fn changes(view: &View, own: &Member, from: &str) -> Transaction {
     let nodes = keys::prefix(Node::KIND, None);
-    let mut plan = TransactionBuilder::new();
+    let mut plan = disaster::end_moves(view, TransactionBuilder::new());
     // `c/` holds the old cluster's transient state: its eviction pause and duplicate members.
     for prefix in [PREFIX, "a/block/", "c/", TOKENS, credentials::PREFIX, keyring::PREFIX, nodes.as_str()] {
         for entry in view.prefix(prefix.as_bytes(), None) {

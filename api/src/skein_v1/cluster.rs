@@ -36,6 +36,9 @@ pub struct ClusterStatus<Images> {
     pub recoveries: Vec<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_control: Option<AccessStatus>,
+    /// Absent unless a repository is configured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backups: Option<super::BackupHealth>,
 }
 
 /// The objects that had no effect before cluster version 5. A long list ends with a count.
@@ -207,6 +210,9 @@ pub struct SetupResponse<Images> {
     pub images: Option<Images>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets_kept: Option<bool>,
+    /// The ID of the backup, if it came from a repository.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub backup: String,
 }
 
 /// Response of `POST tokens`.

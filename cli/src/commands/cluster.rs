@@ -23,7 +23,7 @@ pub use drain::{Drain, NodeNames};
 pub use node::Node;
 
 pub type ClusterStatus = skein_v1::ClusterStatus<ImageHealth>;
-type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
+pub type SetupResponse = skein_v1::SetupResponse<ImageHealth>;
 
 pub const STATUS_PATH: &str = "/skein/v1/cluster";
 const INIT_PATH: &str = "/skein/v1/init";
@@ -70,7 +70,7 @@ impl Init {
     }
 }
 
-fn print_created(
+pub fn print_created(
     SetupResponse { cluster, name, address, token, recovery_key, warnings, .. }: &SetupResponse,
 ) {
     warnings.iter().for_each(|warning| output::warn(warning));
@@ -194,7 +194,7 @@ pub enum Cluster {
         #[arg(long, value_name = "FILE")]
         recovery_key: std::path::PathBuf,
     },
-    /// Save the state of the running cluster to a file. Image data and the contents of volumes are not included.
+    /// Save the state of the running cluster to a file. For images and volumes, use 'skein backup'.
     Backup {
         /// Output file; an existing file is replaced only when the backup is complete.
         file: std::path::PathBuf,
@@ -342,6 +342,9 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         println!("Note:      {note}");
     }
     for note in status.access_control.iter().flat_map(|access| access.notes()) {
+        println!("Note:      {note}");
+    }
+    for note in status.backups.iter().flat_map(|backups| &backups.notes) {
         println!("Note:      {note}");
     }
     for (note, _) in status.images.notes() {

@@ -13,7 +13,7 @@ use super::Skein;
 const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster commands",
-        "init join token cluster node cordon uncordon drain taint info doctor chaos upgrade agent",
+        "init join token cluster node cordon uncordon drain taint info doctor backup chaos upgrade agent",
     ),
     ("Access commands", "user kubeconfig credential auth"),
     (
@@ -45,6 +45,9 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("upgrade", &["skein_*.deb"]),
     ("kubeconfig", &["--merge", "--user jane --ttl 30d --default-namespace shop"]),
     ("credential revoke", &["3f9c2a7be01d4c56", "--user jane", "legacy"]),
+    ("backup configure", &["--repository /mnt/backup --password-file password.txt", "--every 6h --keep 28"]),
+    ("backup restore", &["--repository /mnt/backup --password-file password.txt"]),
+    ("volume restore", &["data", "data --node host2", "copy --from data"]),
     ("cluster backup", &["cluster.skein-backup"]),
     ("cluster restore", &["cluster.skein-backup --recovery-key key.txt"]),
     ("node drain", &["host2", "host2 --timeout 10m"]),

@@ -170,8 +170,7 @@ const TABLE: &[(&str, Hint)] = &[
     ("cluster ls", NODES),
     ("members", NODES),
     ("leave", LEAVE),
-    ("backup", BACKUP),
-    ("restore", Instead("'skein cluster restore FILE' creates a cluster from a backup")),
+    ("restore", Instead("'skein backup restore' and 'skein cluster restore FILE' create a cluster from a backup")),
     (
         "install",
         Instead(

@@ -74,13 +74,18 @@ pub fn audit(recovery: &Value) -> String {
 
 /// Formats the backup schedule.
 pub fn schedule(Schedule { every_s, keep }: Schedule) -> String {
-    let every = match every_s {
-        0 => return "Backups: off.".into(),
+    let Some(every) = interval(every_s) else { return "Backups: off.".into() };
+    format!("Backups: every {every}; each voter keeps {keep} in /var/lib/skein/backups.")
+}
+
+/// Formats the interval between backups. `None` if they are off.
+pub fn interval(seconds: u64) -> Option<String> {
+    Some(match seconds {
+        0 => return None,
         s if s % 86_400 == 0 => format!("{}d", s / 86_400),
         s if s % 3_600 == 0 => format!("{}h", s / 3_600),
         s => format!("{}m", s / 60),
-    };
-    format!("Backups: every {every}; each voter keeps {keep} in /var/lib/skein/backups.")
+    })
 }
 
 /// Downloads a backup to a temporary file, syncs it, and renames it to `file`.

@@ -233,5 +233,6 @@ export interface ClusterStatus {
   advice?: string | null;
   brake?: boolean;
   keyring?: { note?: string | null };
+  backups?: { lastResult?: string | null; overdue?: boolean; notes?: string[] };
   images?: { lost?: string[]; unavailable?: string[]; underReplicated?: string[] } | null;
 }

@@ -19,7 +19,7 @@ export interface Problem extends Health {
   link?: string;
 }
 
-function clusterProblems({ leader, advice, brake, keyring, images }: ClusterStatus) {
+function clusterProblems({ leader, advice, brake, keyring, backups, images }: ClusterStatus) {
   const found: Problem[] = [];
   const add = (tone: "bad" | "warn", label: string, reason: string, subject = "Cluster", link?: string) =>
     found.push({ key: `cluster/${label}`, tone, label, reason: capitalize(reason), subject, link });
@@ -33,6 +33,10 @@ function clusterProblems({ leader, advice, brake, keyring, images }: ClusterStat
       "Many nodes failed at once. If they are really down, run 'skein node confirm-dead'.",
     );
   if (keyring?.note) add("warn", "Keyring", keyring.note);
+  if (backups?.notes?.length) {
+    const tone = backups.overdue || backups.lastResult === "failed" ? "bad" : "warn";
+    add(tone, "Backups", backups.notes.map(capitalize).join(". "));
+  }
   for (const [tone, label, why, names] of [
     ["bad", "Lost", "No node has a copy of", images?.lost],
     ["bad", "Unavailable", "No running node has a copy of", images?.unavailable],

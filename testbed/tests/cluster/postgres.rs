@@ -20,7 +20,7 @@ pub const CLIENT: &str = "export PGHOST=db PGUSER=postgres PGCONNECT_TIMEOUT=2
 until psql -c 'create table if not exists rows (n int primary key)'; do sleep 0.2; done
 n=0; while :; do n=$((n + 1)); timeout 5 psql -qc \"insert into rows values ($n)\" && echo $n >>/srv/acknowledged; sleep 0.05; done";
 
-fn database(node: &str) -> Value {
+pub fn database(node: &str) -> Value {
     let mut set = workload("StatefulSet", "db", node, SERVER);
     let container = &mut set["spec"]["template"]["spec"]["containers"][0];
     container["image"] = json!("postgres:15");

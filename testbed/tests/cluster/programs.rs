@@ -1,6 +1,8 @@
 //! Traefik, Prometheus and Patroni use the API from pods with their tokens, while the database's node is killed.
 //! `scripts/setup.sh programs` installs them.
 
+#[path = "programs/backups.rs"]
+mod backups;
 #[path = "programs/docker.rs"]
 mod docker;
 #[path = "programs/helm.rs"]

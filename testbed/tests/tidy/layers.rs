@@ -10,7 +10,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
     ("access", &["access"]),
     ("objects", &["webhooks", "objects", "controllers"]),
-    ("node", &["node", "doctor", "monitor", "drills"]),
+    ("node", &["node", "backups", "doctor", "monitor", "drills"]),
     ("server", &["server"]),
     ("start", &["start", "fuzzing"]),
 ];

@@ -110,6 +110,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         eviction_paused: eviction_pause::is_on(&view),
         epoch: recovery::number(cluster.identity.epoch),
         recoveries: recoveries.filter_map(|entry| serde_json::from_slice(entry.value()).ok()).collect(),
+        backups: crate::backups::health(&view),
         access_control: crate::access::activation::status(&view, crate::clock::wall()),
     };
     http::reply(200, &status)

@@ -1,0 +1,346 @@
+//! Backups of the cluster state, images and volumes to a restic repository (docs/backups.md).
+//!
+//! The leader coordinates one backup at a time ([`runs`]), and each node saves what it holds ([`jobs`]). [`settings`],
+//! [`selection`], [`hooks`] and [`catalog`] decide. [`restores`] and [`disaster`] bring the data back. This module
+//! is the side of the node that an operator talks to.
+
+mod catalog;
+mod directory;
+pub(crate) mod disaster;
+mod hooks;
+pub(crate) mod jobs;
+pub(crate) mod pending;
+pub(crate) mod restic;
+pub(crate) mod restores;
+pub(crate) mod runs;
+mod selection;
+mod settings;
+mod sys;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use api::errors::ApiError;
+use api::skein_v1::{
+    BackupChange, BackupContents, BackupHealth, BackupRepository, BackupStatus, BackupSummary, ScheduleChange,
+};
+use api::typed::PersistentVolume;
+use control::directory::{is_moving, volume_node};
+use futures_util::future::join_all;
+use raft_store::{View, version};
+use runtime::Runtime;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::identity::roster::Member;
+use crate::keyring::data_keys::DataKeyError;
+use crate::node::images::Images;
+use crate::objects::{Freshness, Objects, write_error};
+use crate::store::TransactionBuilder;
+use catalog::{Manifest, Removal, Snapshot};
+use directory::Tunnel;
+use jobs::Job;
+use restic::Restic;
+use settings::{HISTORY, History, REQUEST, SETTINGS, Settings};
+
+/// An operation on backups failed.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("backups are not configured: run 'skein backup configure'")]
+    NotConfigured,
+    #[error("backups to a repository are available once all nodes are upgraded: see 'skein cluster status'")]
+    Older,
+    #[error(
+        "restic 0.14 or newer is missing on {node}: install it there, for example with 'apt install restic'"
+    )]
+    NoRestic { node: String },
+    #[error("restic on {node}: {why}")]
+    Restic { node: String, why: String },
+    #[error("{node} is unreachable")]
+    Unreachable { node: String },
+    #[error("the repository is a directory on {node}, which is unreachable")]
+    RepositoryUnreachable { node: String },
+    /// The text of another node's error.
+    #[error("{0}")]
+    Remote(String),
+    #[error(
+        "the repository's credentials cannot be decrypted: run 'skein backup configure --repository' again"
+    )]
+    LostCredentials,
+    #[error("there is no backup {0:?}: list the backups with 'skein backup ls'")]
+    NoSuchBackup(String),
+    #[error("backup {0} is running: try again when it has ended")]
+    Running(String),
+    /// The request cannot be carried out as it is.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("unexpected data from restic or its repository: {0}")]
+    Unreadable(String),
+    #[error("{}: {cause}", path.display())]
+    File { path: PathBuf, cause: io::Error },
+    #[error(transparent)]
+    Keys(#[from] DataKeyError),
+    #[error(transparent)]
+    Api(#[from] ApiError),
+}
+
+impl From<BackupError> for ApiError {
+    fn from(error: BackupError) -> ApiError {
+        match error {
+            BackupError::Api(error) => error,
+            BackupError::Keys(_)
+            | BackupError::Unreachable { .. }
+            | BackupError::RepositoryUnreachable { .. } => ApiError::Unavailable(error.to_string()),
+            _ => ApiError::BadRequest(error.to_string()),
+        }
+    }
+}
+
+fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
+    let path = path.to_path_buf();
+    |cause| BackupError::File { path, cause }
+}
+
+/// Runs file operations at or below `path` on a blocking thread.
+async fn on_disk<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, BackupError> {
+    let own = path.to_path_buf();
+    clock::blocking(move || work(&own)).await.map_err(io::Error::other).flatten().map_err(at(path))
+}
+
+fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BackupError> {
+    serde_json::from_slice(bytes).map_err(|error| BackupError::Unreadable(error.to_string()))
+}
+
+fn nonce() -> [u8; 12] {
+    let mut nonce = [0; 12];
+    clock::fill_random(&mut nonce);
+    nonce
+}
+
+fn new_id() -> String {
+    format!("{}-{:04x}", clock::wall().strftime("%Y%m%d-%H%M%S"), clock::random_u64() & 0xffff)
+}
+
+/// `None` if backups are not configured.
+pub fn health(view: &View) -> Option<BackupHealth> {
+    Some(Settings::of(view).ok()?.health(&History::of(view), clock::wall().as_second()))
+}
+
+async fn manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, BackupError> {
+    let manifest: Manifest = restic.read_json(&backup.id, catalog::MANIFEST).await?;
+    if manifest.format > catalog::FORMAT {
+        return Err(BackupError::Invalid(
+            "the backup was made by a newer release of skein: upgrade first".into(),
+        ));
+    }
+    Ok(manifest)
+}
+
+fn summaries(snapshots: &[Snapshot]) -> Vec<BackupSummary> {
+    catalog::backups(snapshots).into_iter().map(Snapshot::summary).collect()
+}
+
+/// The snapshots that volumes wait for. `None` while a volume is moved, because that may be a restore.
+fn in_use(view: &View) -> Option<Vec<String>> {
+    let volumes = selection::all(view, PersistentVolume::KIND);
+    let awaited = volumes.iter().filter_map(pending::of).map(|copy| copy.snapshot);
+    (!volumes.iter().any(is_moving)).then(|| awaited.collect())
+}
+
+async fn forget(restic: &Restic, removal: &Removal) -> Result<(), BackupError> {
+    restic.forget(&removal.manifests).await?;
+    restic.forget(&removal.data).await
+}
+
+/// What backups use on one node.
+pub(crate) struct Backups {
+    cluster: Arc<Cluster>,
+    objects: Objects,
+    images: Arc<Images>,
+    runtime: Arc<Runtime>,
+    /// Held while this node saves something. The job of a former leader may still be ending.
+    saving: tokio::sync::Mutex<()>,
+    jobs: jobs::Queue,
+}
+
+impl Backups {
+    pub fn new(images: Arc<Images>, runtime: Arc<Runtime>, jobs: jobs::Queue) -> Backups {
+        let (cluster, objects) = (images.cluster.clone(), images.objects.clone());
+        Backups { cluster, objects, images, runtime, saving: Default::default(), jobs }
+    }
+
+    async fn view(&self) -> Result<View, BackupError> {
+        Ok(self.objects.view(Freshness::Linearizable).await?)
+    }
+
+    async fn write(&self, plan: TransactionBuilder) -> Result<View, BackupError> {
+        self.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
+        self.view().await
+    }
+
+    fn member(&self, name: &str) -> Result<Member, BackupError> {
+        let unknown =
+            || format!("{name:.253} is not a node of this cluster: list the nodes with 'skein node ls'");
+        self.cluster.roster.by_name(name).ok_or_else(|| BackupError::Invalid(unknown()))
+    }
+
+    /// Access to the configured repository.
+    async fn open(&self, view: &View) -> Result<Restic, BackupError> {
+        let settings = Settings::of(view)?;
+        let repository = settings.open(&*self.objects.keys.data_keys().await?)?;
+        let mut tunnel = None;
+        if let Some(node) = settings.node.filter(|node| node != self.cluster.name()) {
+            // Checked first, because restic would retry for minutes.
+            match self.ask::<()>(&node, &Job::FindRepository).await {
+                Err(BackupError::Unreachable { node }) => {
+                    return Err(BackupError::RepositoryUnreachable { node });
+                }
+                found => found?,
+            }
+            let opened = Tunnel::open(self.cluster.clone(), self.member(&node)?.node_id()).await;
+            tunnel = Some(opened.map_err(at(Path::new(&settings.location)))?);
+        }
+        self.restic(repository, tunnel).await
+    }
+
+    async fn restic(
+        &self,
+        repository: BackupRepository,
+        tunnel: Option<Tunnel>,
+    ) -> Result<Restic, BackupError> {
+        let Cluster { config, identity, .. } = &*self.cluster;
+        Restic::new(&config.data, (&identity.cluster, self.cluster.name()), repository, tunnel).await
+    }
+
+    /// Answers `Request::BackupDirectory`.
+    pub async fn serve_directory(&self, send: quinn::SendStream, receive: quinn::RecvStream) {
+        let settings = Settings::of(&self.cluster.store.view()).ok();
+        if let Some(settings) =
+            settings.filter(|settings| settings.node.as_deref() == Some(self.cluster.name()))
+        {
+            directory::serve(Path::new(&settings.location), tokio::io::join(receive, send)).await;
+        }
+    }
+
+    pub async fn status(&self) -> Result<BackupStatus, BackupError> {
+        Ok(status(&self.view().await?))
+    }
+
+    /// Changes the settings. A new repository is opened or created first.
+    pub async fn configure(&self, change: BackupChange) -> Result<BackupStatus, BackupError> {
+        let view = self.view().await?;
+        if view.version() < version::BACKUPS {
+            return Err(BackupError::Older);
+        }
+        let (BackupChange { repository, node, every, keep }, old) = (change, Settings::of(&view).ok());
+        let before = old.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
+        let schedule = before.changed(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
+        let is_directory = repository.as_ref().is_some_and(|new| settings::is_directory(&new.location));
+        if node.is_some() && !is_directory {
+            return Err(BackupError::Invalid("--node needs a --repository that is a directory".into()));
+        }
+        let mut plan = TransactionBuilder::new().expect_unchanged(SETTINGS, view.get(SETTINGS.as_bytes()));
+        let mut new = match (repository, &old) {
+            (None, Some(old)) => Settings { schedule, ..old.clone() },
+            (None, None) => return Err(BackupError::Invalid("name a repository with --repository".into())),
+            (Some(repository), _) => {
+                settings::check(&repository)?;
+                let same = old.as_ref().filter(|old| old.location == repository.location);
+                let node = node.or(same.and_then(|old| old.node.clone()));
+                let node = is_directory.then(|| node.unwrap_or(self.cluster.name().into()));
+                if same.is_none_or(|old| old.node != node) {
+                    check_idle(&view)?;
+                    plan = plan.expect_unchanged(HISTORY, view.get(HISTORY.as_bytes())).delete(HISTORY);
+                }
+                let place = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
+                self.ask::<()>(&place, &Job::Prepare(repository.clone())).await?;
+                let keys = self.objects.keys.data_keys().await?;
+                let sealed = settings::seal(&repository.credentials, &keys, nonce());
+                Settings { location: repository.location, node, schedule, not_before: 0, sealed }
+            }
+        };
+        if new.not_before == 0 || schedule.every_s != before.every_s {
+            new.not_before = clock::wall().as_second();
+        }
+        let view = self.write(plan.put(SETTINGS, json!(new).to_string())).await?;
+        let members = self.cluster.roster.all();
+        let checks =
+            join_all(members.iter().map(|member| self.ask::<()>(&member.name, &Job::FindRestic))).await;
+        let warnings = checks.into_iter().filter_map(|check| Some(check.err()?.to_string())).collect();
+        Ok(BackupStatus { warnings, ..status(&view) })
+    }
+
+    /// Forgets the repository, which also ends a running backup.
+    pub async fn disable(&self) -> Result<BackupStatus, BackupError> {
+        let plan = TransactionBuilder::new().delete(SETTINGS).delete(HISTORY).delete(REQUEST);
+        Ok(status(&self.write(plan).await?))
+    }
+
+    /// Asks the leader for a backup, and returns its ID. Requests that wait for the same start share it.
+    pub async fn request(&self) -> Result<String, BackupError> {
+        let view = self.view().await?;
+        Settings::of(&view)?;
+        if let Some(id) = settings::stored(&view, REQUEST) {
+            return Ok(id);
+        }
+        let id = new_id();
+        let plan = TransactionBuilder::new().expect_absent(REQUEST).put(REQUEST, json!(id).to_string());
+        match self.write(plan).await {
+            Ok(_) => Ok(id),
+            Err(error) => settings::stored(&self.view().await?, REQUEST).ok_or(error),
+        }
+    }
+
+    pub async fn list(&self) -> Result<Vec<BackupSummary>, BackupError> {
+        Ok(summaries(&self.open(&self.view().await?).await?.snapshots().await?))
+    }
+
+    pub async fn inspect(&self, id: &str) -> Result<BackupContents, BackupError> {
+        let restic = self.open(&self.view().await?).await?;
+        Ok(manifest(&restic, catalog::find(&restic.snapshots().await?, id)?).await?.contents)
+    }
+
+    /// Removes a backup. The next backup frees its space.
+    pub async fn remove(&self, id: &str) -> Result<(), BackupError> {
+        let restic = self.open(&self.view().await?).await?;
+        let (snapshots, view) = (restic.snapshots().await?, self.view().await?);
+        let backup = catalog::find(&snapshots, id)?;
+        check_idle(&view)?;
+        let busy =
+            || BackupError::Invalid("a volume is being moved or restored: try again afterwards".into());
+        let removal = catalog::removal_of(&snapshots, backup, &in_use(&view).ok_or_else(busy)?);
+        restic.unlock().await?;
+        forget(&restic, &removal).await
+    }
+}
+
+fn check_idle(view: &View) -> Result<(), BackupError> {
+    History::of(view).running.map_or(Ok(()), |(id, _)| Err(BackupError::Running(id)))
+}
+
+fn status(view: &View) -> BackupStatus {
+    let volumes = selection::all(view, PersistentVolume::KIND);
+    let waiting = volumes.iter().filter(|volume| pending::of(volume).is_some());
+    let restoring =
+        waiting.map(|volume| (selection::label(volume), volume_node(volume).unwrap_or("").into()));
+    let status = BackupStatus { restoring: restoring.collect(), ..BackupStatus::default() };
+    let Ok(Settings { location, node, schedule, .. }) = Settings::of(view) else { return status };
+    let History { running, last, .. } = History::of(view);
+    BackupStatus {
+        repository: Some(location),
+        node,
+        every_s: schedule.every_s,
+        keep: schedule.keep,
+        queued: settings::stored(view, REQUEST),
+        running: running.map(|(id, _)| id),
+        last,
+        health: health(view).unwrap_or_default(),
+        ..status
+    }
+}

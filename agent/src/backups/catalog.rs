@@ -1,0 +1,326 @@
+//! Decides which snapshots of a repository form a backup, and which may be removed (docs/formats/backups.md).
+//!
+//! A backup is several snapshots with the same tags. The one with its [`Manifest`] is written last, and only that one makes
+//! it a backup. What a backup could not save, it takes over from the previous one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::skein_v1::{BackupContents, BackupResult, BackupSummary};
+use images::Digest;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::BackupError;
+
+/// The tag of every snapshot that skein writes.
+pub const OURS: &str = "skein";
+/// The kinds of snapshots. The first two are also the names of their only files.
+pub const MANIFEST: &str = "manifest";
+pub const STATE: &str = "state";
+pub const VOLUME: &str = "volume";
+pub const IMAGES: &str = "images";
+/// The version of the manifest's format.
+pub const FORMAT: u32 = 1;
+
+/// An item of `restic snapshots --json`.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Snapshot {
+    pub id: String,
+    time: Timestamp,
+    tags: Vec<String>,
+}
+
+impl Snapshot {
+    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.tags.iter().filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    pub fn tag<'a>(&'a self, name: &'a str) -> &'a str {
+        self.values(name).next().unwrap_or("")
+    }
+
+    /// The cluster and the backup that wrote it.
+    fn owner(&self) -> (&str, &str) {
+        (self.tag("cluster"), self.tag("backup"))
+    }
+
+    pub fn summary(&self) -> BackupSummary {
+        let is_partial = self.tag("result") == BackupResult::Partial.as_str();
+        BackupSummary {
+            id: self.tag("backup").into(),
+            cluster: self.tag("cluster").into(),
+            time: self.time,
+            result: if is_partial { BackupResult::Partial } else { BackupResult::Complete },
+            bytes: self.tag("bytes").parse().unwrap_or(0),
+        }
+    }
+}
+
+pub fn tags(cluster: &str, backup: &str, kind: &str) -> Vec<String> {
+    vec![OURS.into(), format!("cluster={cluster}"), format!("backup={backup}"), format!("kind={kind}")]
+}
+
+/// Everything that a backup consists of.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Manifest {
+    pub format: u32,
+    pub contents: BackupContents,
+    /// The snapshot of the cluster state.
+    pub state: String,
+    /// The snapshots of images, each with the blobs to take from it.
+    pub blobs: BTreeMap<String, BTreeSet<Digest>>,
+    /// Each PersistentVolume and its claim, by the volume's name.
+    pub objects: BTreeMap<String, [Value; 2]>,
+}
+
+impl Manifest {
+    /// Fills the gaps from the previous backup, as far as its snapshots exist. Removes the blobs that it finds from `missing`.
+    pub fn take_over(&mut self, previous: &Manifest, snapshots: &[Snapshot], missing: &mut BTreeSet<Digest>) {
+        let exists = |id: &str| snapshots.iter().any(|snapshot| snapshot.id.starts_with(id));
+        for volume in self.contents.volumes.iter_mut().filter(|volume| volume.copy.is_none()) {
+            let earlier = previous.contents.volumes.iter().find(|earlier| earlier.name == volume.name);
+            volume.copy =
+                earlier.and_then(|earlier| earlier.copy.clone()).filter(|copy| exists(&copy.snapshot));
+        }
+        for (snapshot, blobs) in previous.blobs.iter().filter(|(snapshot, _)| exists(snapshot)) {
+            let found: BTreeSet<Digest> = blobs.iter().copied().filter(|blob| missing.remove(blob)).collect();
+            if !found.is_empty() {
+                self.blobs.insert(snapshot.clone(), found);
+            }
+        }
+    }
+
+    pub fn result(&self) -> BackupResult {
+        if self.contents.problems().is_empty() { BackupResult::Complete } else { BackupResult::Partial }
+    }
+
+    /// The tags of its own snapshot. They name all that it uses, so that retention has to read no manifest.
+    pub fn tags(&self, bytes: u64) -> Vec<String> {
+        let copies = self.contents.volumes.iter().filter_map(|volume| Some(&volume.copy.as_ref()?.snapshot));
+        let used = copies.chain(self.blobs.keys()).chain([&self.state]);
+        let mut tags = tags(&self.contents.cluster, &self.contents.id, MANIFEST);
+        tags.extend([format!("result={}", self.result().as_str()), format!("bytes={bytes}")]);
+        tags.extend(used.map(|snapshot| format!("uses={}", short(snapshot))));
+        tags
+    }
+}
+
+/// restic 0.14 reports only these digits of a new snapshot.
+fn short(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}
+
+/// The snapshots of all manifests, oldest first.
+pub fn backups(snapshots: &[Snapshot]) -> Vec<&Snapshot> {
+    let mut all: Vec<_> = snapshots.iter().filter(|snapshot| snapshot.tag("kind") == MANIFEST).collect();
+    all.sort_by_key(|snapshot| snapshot.time);
+    all
+}
+
+pub fn find<'a>(snapshots: &'a [Snapshot], id: &str) -> Result<&'a Snapshot, BackupError> {
+    let found = backups(snapshots).into_iter().find(|backup| backup.tag("backup") == id);
+    found.ok_or_else(|| BackupError::NoSuchBackup(id.chars().take(60).collect()))
+}
+
+/// The newest backup, if all are of one cluster.
+pub fn only_newest(snapshots: &[Snapshot]) -> Result<&Snapshot, BackupError> {
+    let newest: BTreeMap<&str, &Snapshot> =
+        backups(snapshots).into_iter().map(|backup| (backup.tag("cluster"), backup)).collect();
+    match newest.values().collect::<Vec<_>>().as_slice() {
+        [] => Err(BackupError::Invalid("the repository holds no backup".into())),
+        [only] => Ok(only),
+        several => {
+            let named =
+                several.iter().map(|one| format!("{} (cluster {})", one.tag("backup"), one.tag("cluster")));
+            Err(BackupError::Invalid(format!(
+                "the repository holds backups of several clusters: name one. The newest of each: {}",
+                named.collect::<Vec<_>>().join(", ")
+            )))
+        }
+    }
+}
+
+/// The newest backup of these clusters that has a copy of the claim (`NAMESPACE/NAME`).
+pub fn newest_with<'a>(snapshots: &'a [Snapshot], clusters: &[String], claim: &str) -> Option<&'a Snapshot> {
+    let copies: BTreeSet<&str> = snapshots
+        .iter()
+        .filter(|snapshot| snapshot.tag("claim") == claim)
+        .map(|copy| short(&copy.id))
+        .collect();
+    backups(snapshots).into_iter().rfind(|backup| {
+        clusters.iter().any(|cluster| cluster == backup.tag("cluster"))
+            && backup.values("uses").any(|used| copies.contains(used))
+    })
+}
+
+/// The snapshots to forget. The manifests go first, so that a backup that is half removed is not offered.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Removal {
+    pub manifests: Vec<String>,
+    pub data: Vec<String>,
+}
+
+/// Removes these backups, and the snapshots among `may_go` that neither another backup nor a restore (`in_use`) needs.
+fn removal(
+    snapshots: &[Snapshot],
+    removed: &[&Snapshot],
+    in_use: &[String],
+    may_go: impl Fn(&Snapshot) -> bool,
+) -> Removal {
+    let manifests: Vec<String> = removed.iter().map(|backup| backup.id.clone()).collect();
+    let kept = backups(snapshots).into_iter().filter(|backup| !manifests.contains(&backup.id));
+    let used: BTreeSet<&str> =
+        kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short(id))).collect();
+    let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
+    let data = snapshots.iter().filter(|one| is_data(one) && may_go(one) && !used.contains(short(&one.id)));
+    Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
+}
+
+/// Keeps the cluster's newest `keep` backups, among them `current` whatever the clocks say. Also removes the
+/// leftovers of its unfinished backups, so none may be running.
+pub fn retention(
+    snapshots: &[Snapshot],
+    (cluster, current): (&str, &str),
+    keep: usize,
+    in_use: &[String],
+) -> Removal {
+    let mut own: Vec<_> =
+        backups(snapshots).into_iter().filter(|one| one.tag("cluster") == cluster).collect();
+    own.sort_by_key(|backup| backup.tag("backup") == current);
+    own.truncate(own.len().saturating_sub(keep));
+    removal(snapshots, &own, in_use, |snapshot| snapshot.tag("cluster") == cluster)
+}
+
+/// Removes one backup of any cluster.
+pub fn removal_of(snapshots: &[Snapshot], backup: &Snapshot, in_use: &[String]) -> Removal {
+    let is_part = |snapshot: &Snapshot| {
+        snapshot.owner() == backup.owner() || backup.values("uses").any(|used| used == short(&snapshot.id))
+    };
+    removal(snapshots, &[backup], in_use, is_part)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::skein_v1::{BackupVolume, VolumeCopy};
+
+    use super::*;
+
+    /// Runs backups of one volume, whose snapshots are named `vN`, `sN` and `mN`.
+    #[derive(Default)]
+    struct Repository {
+        snapshots: Vec<Snapshot>,
+        previous: Manifest,
+    }
+
+    impl Repository {
+        fn add(&mut self, id: String, mut tags: Vec<String>) -> String {
+            tags.extend(id.starts_with('v').then(|| "claim=default/db".into()));
+            let time = Timestamp::from_second(id[1..].parse().unwrap()).unwrap();
+            self.snapshots.push(Snapshot { id: id.clone(), time, tags });
+            id
+        }
+
+        fn back_up(&mut self, cluster: &str, number: u32, has_volume: bool) -> BackupResult {
+            let id = number.to_string();
+            let state = self.add(format!("s{number}"), tags(cluster, &id, STATE));
+            let snapshot = has_volume.then(|| self.add(format!("v{number}"), tags(cluster, &id, VOLUME)));
+            let volume = BackupVolume {
+                copy: snapshot.map(|snapshot| VolumeCopy { snapshot, ..VolumeCopy::default() }),
+                problem: (!has_volume).then(|| "its node is down".into()),
+                ..BackupVolume::default()
+            };
+            let contents =
+                BackupContents { id, cluster: cluster.into(), volumes: vec![volume], ..Default::default() };
+            let mut manifest = Manifest { contents, state, ..Manifest::default() };
+            manifest.take_over(&self.previous, &self.snapshots, &mut BTreeSet::new());
+            self.add(format!("m{number}"), manifest.tags(0));
+            self.previous = manifest;
+            self.previous.result()
+        }
+
+        fn apply(&mut self, Removal { manifests, data }: Removal) -> String {
+            self.snapshots.retain(|one| !manifests.contains(&one.id) && !data.contains(&one.id));
+            self.snapshots.iter().map(|one| one.id.as_str()).collect::<Vec<_>>().join(" ")
+        }
+
+        fn retain(&mut self, current: &str, keep: usize, in_use: &[String]) -> String {
+            let left = self.apply(retention(&self.snapshots, ("a", current), keep, in_use));
+            assert_eq!(retention(&self.snapshots, ("a", current), keep, in_use), Removal::default());
+            left
+        }
+    }
+
+    #[test]
+    fn the_last_copy_of_a_volume_outlives_any_number_of_partial_backups() {
+        let mut repository = Repository::default();
+        assert_eq!(repository.back_up("a", 1, true), BackupResult::Complete);
+        for number in 2..9 {
+            assert_eq!(repository.back_up("a", number, false), BackupResult::Partial);
+            assert_eq!(repository.retain("", 1, &[]), format!("v1 s{number} m{number}"));
+        }
+        assert_eq!(newest_with(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m8");
+        repository.back_up("a", 9, true);
+        assert_eq!(repository.retain("9", 1, &[]), "s9 v9 m9");
+    }
+
+    #[test]
+    fn an_unfinished_backup_is_not_offered_and_is_removed() {
+        let mut repository = Repository::default();
+        repository.back_up("a", 1, true);
+        repository.add("v2".into(), tags("a", "2", VOLUME));
+        assert!(find(&repository.snapshots, "2").is_err());
+        assert_eq!(newest_with(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m1");
+        assert_eq!(repository.retain("2", 5, &[]), "s1 v1 m1");
+    }
+
+    #[test]
+    fn retention_spares_other_clusters_unknown_snapshots_and_what_they_or_restores_use() {
+        let mut repository = Repository::default();
+        repository.back_up("a", 1, true);
+        repository.back_up("b", 2, false);
+        repository.add("v3".into(), tags("b", "3", VOLUME));
+        repository.add("x4".into(), tags("a", "4", "future"));
+        repository.back_up("a", 5, true);
+        repository.back_up("a", 6, true);
+        assert_eq!(repository.retain("6", 1, &["v5".into()]), "v1 s2 m2 v3 x4 v5 s6 v6 m6");
+        assert!(
+            only_newest(&repository.snapshots)
+                .unwrap_err()
+                .to_string()
+                .contains("6 (cluster a), 2 (cluster b)")
+        );
+        assert!(newest_with(&repository.snapshots, &["c".into()], "default/db").is_none());
+    }
+
+    #[test]
+    fn the_new_backup_is_kept_although_an_older_one_is_dated_later() {
+        let mut repository = Repository::default();
+        repository.back_up("a", 9, true);
+        repository.back_up("a", 1, true);
+        assert_eq!(repository.retain("1", 1, &[]), "s1 v1 m1");
+    }
+
+    #[test]
+    fn removing_a_backup_keeps_what_another_one_took_over() {
+        let mut repository = Repository::default();
+        repository.back_up("a", 1, true);
+        repository.back_up("a", 2, false);
+        for (id, left) in [("1", "v1 s2 m2"), ("2", "")] {
+            let removal = removal_of(&repository.snapshots, find(&repository.snapshots, id).unwrap(), &[]);
+            assert_eq!(repository.apply(removal), left);
+        }
+    }
+
+    #[test]
+    fn only_missing_blobs_are_taken_over_and_only_from_snapshots_that_exist() {
+        let [a, b, c] = [b"a", b"b", b"c"].map(|bytes| Digest::of(bytes));
+        let mut repository = Repository::default();
+        repository.add("i1".into(), tags("a", "1", IMAGES));
+        repository.previous.blobs = BTreeMap::from([("i1".into(), [a, b].into()), ("i2".into(), [c].into())]);
+        let (mut manifest, mut missing) = (Manifest::default(), BTreeSet::from([b, c]));
+        manifest.take_over(&repository.previous, &repository.snapshots, &mut missing);
+        assert_eq!((manifest.blobs, missing), (BTreeMap::from([("i1".into(), [b].into())]), [c].into()));
+    }
+}

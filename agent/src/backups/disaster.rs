@@ -1,0 +1,150 @@
+//! Reads a backup on a machine that is in no cluster, for a restore of the whole cluster.
+//!
+//! The images are restored to this machine at once. The volumes wait for their nodes ([`super::pending`]).
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use api::keys;
+use api::skein_v1::{BackupRepository, BackupSummary, ClusterRestore};
+use api::typed::PersistentVolume;
+use control::directory::{clear_move, is_moving, provisioned_path};
+use images::{Digest, ImageStore, files};
+use raft_store::View;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::catalog::{self, Manifest};
+use super::restic::{self, Restic};
+use super::settings::{self, SETTINGS, Settings};
+use super::{BackupError, from_json, on_disk, pending, selection};
+use crate::clock;
+use crate::config::Config;
+use crate::keyring::Secrets;
+use crate::store::TransactionBuilder;
+
+/// A backup whose state is in a file.
+pub struct Fetched {
+    restic: Restic,
+    repository: BackupRepository,
+    manifest: Manifest,
+    /// The data keys of the backed-up cluster.
+    pub keys: Secrets,
+}
+
+async fn open(config: &Config, repository: &BackupRepository) -> Result<Restic, BackupError> {
+    settings::check(repository)?;
+    Restic::new(&config.data, ("restore", "this machine"), repository.clone(), None).await
+}
+
+/// The backups in a repository other than the configured one.
+pub async fn search(
+    config: &Config,
+    repository: &BackupRepository,
+) -> Result<Vec<BackupSummary>, BackupError> {
+    Ok(super::summaries(&open(config, repository).await?.snapshots().await?))
+}
+
+/// Writes the backup's cluster state to `state`.
+pub async fn fetch(config: &Config, request: ClusterRestore, state: &Path) -> Result<Fetched, BackupError> {
+    let restic = open(config, &request.repository).await?;
+    let snapshots = restic.snapshots().await?;
+    let backup = match &request.backup {
+        Some(id) => catalog::find(&snapshots, id)?,
+        None => catalog::only_newest(&snapshots)?,
+    };
+    let manifest = super::manifest(&restic, backup).await?;
+    on_disk(state.parent().unwrap_or(state), files::private_dir).await?;
+    let keys = from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE, state).await?))?;
+    Ok(Fetched { restic, repository: request.repository, manifest, keys })
+}
+
+impl Fetched {
+    /// Adds the blobs to the image store in `data`, which nothing else may have open. Returns warnings.
+    pub async fn restore_images(&self, data: &Path) -> Result<Vec<String>, BackupError> {
+        let (staging, mut warnings) = (data.join(restic::DIRECTORY).join("images"), Vec::new());
+        for (snapshot, blobs) in &self.manifest.blobs {
+            on_disk(&staging, |staging| {
+                files::remove_tree(staging).and_then(|()| files::private_dir(staging))
+            })
+            .await?;
+            let (data, blobs) = (data.to_path_buf(), blobs.clone());
+            let added = match self.restic.restore(snapshot, &staging).await {
+                Ok(restored) => on_disk(&restored, move |restored| add_blobs(&data, restored, &blobs)).await,
+                Err(error) => Err(error),
+            };
+            on_disk(&staging, files::remove_tree).await?;
+            warnings.extend(added?);
+        }
+        Ok(warnings)
+    }
+
+    /// What the operator must know about the restored data.
+    pub fn warnings(&self) -> Vec<String> {
+        let contents = &self.manifest.contents;
+        let left_out =
+            contents.left_out.iter().map(|line| format!("the backup leaves out the volume {line}"));
+        contents.problems().into_iter().chain(left_out).collect()
+    }
+
+    pub fn id(&self) -> &str {
+        &self.manifest.contents.id
+    }
+
+    /// Makes the volumes of the backed-up state wait for their data, and keeps the repository configured.
+    /// `keys` and `cluster` are those of the new cluster, whose first node is `node`.
+    pub fn changes(&self, view: &View, keys: &Secrets, cluster: &str, node: &str) -> TransactionBuilder {
+        let mut plan = TransactionBuilder::new();
+        for listed in &self.manifest.contents.volumes {
+            let volume = selection::get(view, PersistentVolume::KIND, "", &listed.name);
+            let Some((mut volume, copy)) = volume.zip(listed.copy.clone()) else { continue };
+            let Some((parent, _)) = provisioned_path(&volume).and_then(|path| path.rsplit_once('/')) else {
+                continue;
+            };
+            let parent = parent.to_string();
+            clear_move(&mut volume);
+            pending::mark(&mut volume, &parent, cluster, copy);
+            plan = plan.put(&keys::object(PersistentVolume::KIND, "", &listed.name), stored(volume));
+        }
+        let BackupRepository { location, credentials } = &self.repository;
+        let schedule = Settings::of(view).map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
+        let new = Settings {
+            location: location.clone(),
+            node: settings::is_directory(location).then(|| node.into()),
+            schedule,
+            // The other nodes have yet to join.
+            not_before: clock::wall()
+                .as_second()
+                .saturating_add_unsigned(schedule.every_s.min(u32::MAX.into())),
+            sealed: settings::seal(credentials, keys, super::nonce()),
+        };
+        plan.put(SETTINGS, json!(new).to_string())
+    }
+}
+
+fn stored(volume: api::Object) -> Vec<u8> {
+    volume.without_resource_version().to_vec()
+}
+
+/// Ends the moves of volumes in a restored state, whose records are not restored.
+pub fn end_moves(view: &View, mut plan: TransactionBuilder) -> TransactionBuilder {
+    for mut volume in selection::all(view, PersistentVolume::KIND).into_iter().filter(is_moving) {
+        clear_move(&mut volume);
+        plan = plan.put(&keys::object(PersistentVolume::KIND, "", volume.name()), stored(volume));
+    }
+    plan
+}
+
+/// A blob that was corrupt when it was saved must not prevent the restore, so it yields only a warning.
+fn add_blobs(data: &Path, from: &Path, blobs: &BTreeSet<Digest>) -> std::io::Result<Vec<String>> {
+    let (store, mut warnings) = (ImageStore::open(data).map_err(std::io::Error::other)?, Vec::new());
+    for blob in blobs {
+        let path = from.join(blob.hex());
+        let file = std::fs::File::open(&path)?;
+        if let Err(error) = store.put(blob, file.metadata()?.len(), file) {
+            warnings.push(format!("blob {blob} was not restored: {error}"));
+        }
+        files::remove_file(&path)?;
+    }
+    Ok(warnings)
+}

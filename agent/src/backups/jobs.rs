@@ -1,0 +1,338 @@
+//! What one node asks another to do for a backup, and how it is done.
+//!
+//! A job ends when its sender gives up or is lost. A post-backup hook runs even then, and after a restart of the agent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Object;
+use api::skein_v1::{BackupRepository, VolumeCopy};
+use api::typed::{PersistentVolume, Pod};
+use control::directory::{provisioned_path, volume_node};
+use images::{Digest, files};
+use quinn::SendStream;
+use raft_store::{Revision, View};
+use runtime::ids::PodUid;
+use runtime::state::ContainerStatus;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::hooks::{self, Phase};
+use super::restic::{self, Restic, Saved};
+use super::selection::{self, Group};
+use super::settings::Settings;
+use super::{BackupError, Backups, catalog, from_json, on_disk};
+use crate::clock;
+use crate::events::Report;
+use crate::mesh::wire::{self, Request, Response};
+use crate::node::worker::probing;
+use crate::store::decode_object;
+
+/// A node is given up once it has been suspected for this long.
+const SUSPICION: Duration = Duration::from_secs(5);
+/// The directory of hard links to the blobs that are being saved, below the data directory. The links keep them from
+/// garbage collection, and give restic the same path each time, by which it finds the previous snapshot.
+const LINKS: &str = "blobs/backup";
+/// The file that lists the pods whose post-backup hook is still to run, below the data directory.
+const OWED_HOOKS: &str = "restic/hooks.json";
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Job {
+    FindRestic,
+    /// Check that the configured directory holds a repository.
+    FindRepository,
+    /// Open or create a repository.
+    Prepare(BackupRepository),
+    /// Answered by [`SavedVolumes`]. The receiver first catches up with `revision`.
+    Volumes {
+        backup: String,
+        revision: u64,
+        group: Group,
+    },
+    /// Save those that the receiver has. Answered by [`SavedBlobs`].
+    Blobs {
+        backup: String,
+        revision: u64,
+        blobs: BTreeSet<Digest>,
+    },
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedVolumes {
+    pub copies: BTreeMap<String, Result<VolumeCopy, String>>,
+    pub warnings: Vec<String>,
+}
+
+pub type SavedBlobs = Option<(Saved, BTreeSet<Digest>)>;
+
+/// A job, and the channel for its result. The job is cancelled when the receiver is dropped.
+type Order = (Job, oneshot::Sender<Result<Value, String>>);
+
+/// Hands jobs to [`run`].
+pub struct Queue(mpsc::UnboundedSender<Order>);
+
+pub struct Orders(mpsc::UnboundedReceiver<Order>);
+
+pub fn queue() -> (Queue, Orders) {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    (Queue(sender), Orders(receiver))
+}
+
+/// Performs each job in a task of its own, which outlives whoever waits for it.
+pub async fn run(backups: Arc<Backups>, mut orders: Orders) {
+    let recovering = backups.clone();
+    clock::spawn(async move { recovering.recover().await });
+    while let Some((job, mut reply)) = orders.0.recv().await {
+        let backups = backups.clone();
+        clock::spawn(async move {
+            let result = backups.perform(job, &mut reply).await;
+            let _ = reply.send(result.map_err(|error| error.to_string()));
+        });
+    }
+}
+
+type Reply = oneshot::Sender<Result<Value, String>>;
+
+async fn unless_cancelled<T>(
+    reply: &mut Reply,
+    work: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T, BackupError> {
+    tokio::select! {
+        biased;
+        () = reply.closed() => Err(BackupError::Invalid("the backup was cancelled".into())),
+        result = work => result,
+    }
+}
+
+/// Returns when the node has been suspected for a while.
+async fn lost(mut suspects: watch::Receiver<BTreeSet<raft_store::NodeId>>, node: raft_store::NodeId) {
+    while suspects.wait_for(|all| all.contains(&node)).await.is_ok() {
+        if tokio::time::timeout(SUSPICION, suspects.wait_for(|all| !all.contains(&node))).await.is_err() {
+            return;
+        }
+    }
+}
+
+impl Backups {
+    /// Has a node perform a job. Dropping the future cancels it.
+    pub(super) async fn ask<T: DeserializeOwned>(&self, node: &str, job: &Job) -> Result<T, BackupError> {
+        let unreachable = || BackupError::Unreachable { node: node.into() };
+        let id = self.cluster.roster.by_name(node).ok_or_else(unreachable)?.node_id();
+        let response = if id == self.cluster.me() {
+            self.respond(job.clone()).await
+        } else {
+            let request = Request::Backup(json!(job).to_string().into_bytes());
+            tokio::select! {
+                response = self.cluster.mesh.request_bulk(id, request) => response.map_err(|_| unreachable())?,
+                () = lost(self.cluster.suspects.clone(), id) => return Err(unreachable()),
+            }
+        };
+        match response {
+            Response::Usage(bytes) => from_json(&bytes),
+            Response::Refused(why) => Err(BackupError::Remote(why)),
+            _ => Err(unreachable()),
+        }
+    }
+
+    async fn respond(&self, job: Job) -> Response {
+        let (reply, result) = oneshot::channel();
+        let _ = self.jobs.0.send((job, reply));
+        match result.await.unwrap_or_else(|_| Err("the agent is stopping".into())) {
+            Ok(value) => Response::Usage(value.to_string().into_bytes()),
+            Err(why) => Response::Refused(why),
+        }
+    }
+
+    /// Answers `Request::Backup`.
+    pub async fn serve_job(&self, job: &[u8], mut send: SendStream) {
+        let response = match from_json(job) {
+            Err(error) => Response::Refused(error.to_string()),
+            Ok(job) => tokio::select! {
+                response = self.respond(job) => response,
+                _ = send.stopped() => return,
+            },
+        };
+        let _ = wire::write_frame(&mut send, &response).await;
+        let _ = send.finish();
+    }
+
+    async fn perform(&self, job: Job, reply: &mut Reply) -> Result<Value, BackupError> {
+        Ok(match job {
+            Job::FindRestic => json!(restic::version(self.cluster.name()).await.map(drop)?),
+            Job::FindRepository => json!(self.find_repository().await?),
+            Job::Prepare(repository) => json!(self.prepare(repository).await?),
+            Job::Volumes { backup, revision, group } => {
+                let _alone = self.saving.lock().await;
+                let restic = self.open(&self.caught_up(revision).await?).await?;
+                json!(self.save_group(&restic, &backup, &group, reply).await?)
+            }
+            Job::Blobs { backup, revision, blobs } => {
+                let _alone = self.saving.lock().await;
+                let saved = unless_cancelled(reply, self.save_blobs(&backup, revision, blobs)).await;
+                on_disk(&self.path(LINKS), files::remove_tree).await?;
+                json!(saved?)
+            }
+        })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.cluster.config.data.join(name)
+    }
+
+    async fn caught_up(&self, revision: u64) -> Result<View, BackupError> {
+        let view = self.cluster.store.at_least(Revision(revision)).await;
+        view.ok_or_else(|| BackupError::Invalid(format!("{} is behind the leader", self.cluster.name())))
+    }
+
+    async fn prepare(&self, repository: BackupRepository) -> Result<(), BackupError> {
+        let data = &self.cluster.config.data;
+        if Path::new(&repository.location).starts_with(data) {
+            let why =
+                format!("skein manages {}: choose a directory outside it, on another disk", data.display());
+            return Err(BackupError::Invalid(why));
+        }
+        self.restic(repository, None).await?.open_or_create().await
+    }
+
+    async fn find_repository(&self) -> Result<(), BackupError> {
+        let Settings { location, .. } = Settings::of(&self.view().await?)?;
+        tokio::fs::metadata(Path::new(&location).join("config")).await.map(drop).map_err(|error| {
+            let node = self.cluster.name();
+            BackupError::Invalid(format!(
+                "there is no repository in {location} on {node} ({error}): mount its disk"
+            ))
+        })
+    }
+
+    /// Cleans up after an agent that was stopped during a backup.
+    async fn recover(&self) {
+        let _alone = self.saving.lock().await;
+        let _ = on_disk(&self.path(LINKS), files::remove_tree).await;
+        if let Ok(Some(pods)) = files::read_json::<Vec<Value>>(&self.path(OWED_HOOKS)) {
+            self.post_hooks(&pods.into_iter().map(Object).collect::<Vec<_>>()).await;
+        }
+    }
+
+    async fn save_blobs(
+        &self,
+        backup: &str,
+        revision: u64,
+        mut blobs: BTreeSet<Digest>,
+    ) -> Result<SavedBlobs, BackupError> {
+        let (store, links) = (self.images.store.clone(), self.path(LINKS));
+        let link = move |links: &Path| {
+            files::remove_tree(links)?;
+            files::private_dir(links)?;
+            blobs.retain(|blob| store.link(blob, &links.join(blob.hex())).is_ok());
+            Ok(blobs)
+        };
+        let blobs = on_disk(&links, link).await?;
+        if blobs.is_empty() {
+            return Ok(None);
+        }
+        let restic = self.open(&self.caught_up(revision).await?).await?;
+        let tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::IMAGES);
+        // A new link changes the file's ctime.
+        Ok(Some((restic.save(&links, &tags, &["--ignore-ctime"]).await?, blobs)))
+    }
+
+    async fn save_group(
+        &self,
+        restic: &Restic,
+        backup: &str,
+        group: &Group,
+        reply: &mut Reply,
+    ) -> Result<SavedVolumes, BackupError> {
+        let read = |key: &String| decode_object(self.cluster.store.view().get(key.as_bytes())?).ok();
+        let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
+        let (mut saved, mut refusal) = (SavedVolumes::default(), None::<String>);
+        if !pods.is_empty() {
+            let owed: Value = pods.iter().map(|pod| pod.0.clone()).collect();
+            on_disk(&self.path(OWED_HOOKS), move |path| files::write_json(path, &owed)).await?;
+        }
+        for pod in &pods {
+            match self.hook(pod, Phase::Pre).await {
+                Ok(()) => {}
+                Err((why, true)) => saved.warnings.push(why),
+                Err((why, false)) => refusal = Some(why),
+            }
+        }
+        for name in &group.volumes {
+            let copy = match &refusal {
+                Some(why) => Err(why.clone()),
+                None => {
+                    let saving = unless_cancelled(reply, self.save_volume(restic, backup, name));
+                    saving.await.map_err(|error| error.to_string())
+                }
+            };
+            saved.copies.insert(name.clone(), copy);
+        }
+        saved.warnings.extend(self.post_hooks(&pods).await);
+        Ok(saved)
+    }
+
+    async fn save_volume(
+        &self,
+        restic: &Restic,
+        backup: &str,
+        name: &str,
+    ) -> Result<VolumeCopy, BackupError> {
+        let here = || {
+            let volume = selection::get(&self.cluster.store.view(), PersistentVolume::KIND, "", name)?;
+            let path =
+                provisioned_path(&volume).filter(|_| volume_node(&volume) == Some(self.cluster.name()))?;
+            (!volume.is_deleting() || volume.finalizers().len() > 1)
+                .then(|| (PathBuf::from(path), selection::label(&volume)))
+        };
+        let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
+        let ((path, claim), time) = (here().ok_or_else(gone)?, clock::wall());
+        let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
+        tags.push(format!("claim={claim}"));
+        let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;
+        // A directory that was being removed would give a copy that lacks files.
+        here().filter(|(now, _)| *now == path).map(|_| VolumeCopy { snapshot, time, bytes }).ok_or_else(gone)
+    }
+
+    /// Returns the failures.
+    async fn post_hooks(&self, pods: &[Object]) -> Vec<String> {
+        let mut failures = Vec::new();
+        for pod in pods {
+            failures.extend(self.hook(pod, Phase::Post).await.err().map(|(why, _)| why));
+        }
+        let _ = files::remove_file(&self.path(OWED_HOOKS));
+        failures
+    }
+
+    /// Runs a pod's hook if its container is running here. A failure comes with whether the pod tolerates it.
+    async fn hook(&self, pod: &Object, phase: Phase) -> Result<(), (String, bool)> {
+        let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
+        let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
+        let failed = |why: String, may_fail| {
+            let what =
+                format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
+            let message = format!("{what} failed: {why:.300}");
+            Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_later(&self.cluster);
+            (message, may_fail)
+        };
+        let Some(hook) = hooks::of(pod, phase).map_err(|why| failed(why, false))? else { return Ok(()) };
+        let running = state.containers.iter().find(|one| {
+            one.name.as_str() == hook.container && matches!(one.status, ContainerStatus::Running(_))
+        });
+        let Some(container) = running else { return Ok(()) };
+        let command = probing::command(&self.runtime, &uid, &container.name, hook.command);
+        let why = match tokio::time::timeout(hook.timeout, command).await {
+            Ok(Ok((0, _))) => return Ok(()),
+            Ok(Ok((code, output))) => {
+                let [out, err] = output.await;
+                format!("exit code {code}: {}", format!("{} {}", err.trim(), out.trim()).trim())
+            }
+            Ok(Err(why)) => why,
+            Err(_) => format!("it did not end within {:?}", hook.timeout),
+        };
+        Err(failed(why, hook.may_fail))
+    }
+}

@@ -1,0 +1,172 @@
+//! Volumes that wait for their data: those of a restored cluster, and those of restored claims.
+//!
+//! Such a volume has a path that does not exist yet, which keeps pods from starting on it. Its node restores the data
+//! next to that path, and renames it once it is complete and synced.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Object;
+use api::skein_v1::VolumeCopy;
+use api::typed::{PersistentVolume, PersistentVolumeClaim};
+use control::directory::{RESTORE_ANNOTATION, provisioned_path, volume_node};
+use images::files;
+use raft_store::View;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tracing::{info, warn};
+
+use super::{BackupError, Backups, on_disk, selection};
+use crate::events::Report;
+use crate::objects::{Target, WriteOptions};
+use crate::store::shared_object;
+
+const RETRY: Duration = Duration::from_secs(15);
+/// The longest name of a directory before the suffixes of this module.
+const NAME_MAX: usize = 200;
+
+/// The value of the annotation. A move gives the volume another path, and so ends its wait.
+#[derive(Serialize, Deserialize)]
+struct Pending {
+    path: String,
+    copy: VolumeCopy,
+}
+
+/// The copy that a volume waits for.
+pub fn of(volume: &Object) -> Option<VolumeCopy> {
+    let Pending { path, copy } = serde_json::from_str(volume.annotation(RESTORE_ANNOTATION)?).ok()?;
+    (provisioned_path(volume) == Some(path.as_str())).then_some(copy)
+}
+
+/// Makes a volume wait for a copy, at a new path in `parent`. `unique` must not have been used for this volume before.
+pub fn mark(volume: &mut Object, parent: &str, unique: &str, copy: VolumeCopy) {
+    let name = format!("{}_{}", volume.name(), selection::label(volume).replace('/', "_"));
+    let path = format!("{}/{name:.NAME_MAX$}_{unique:.8}", parent.trim_end_matches('/'));
+    PersistentVolume::edit(volume).spec().local().path().set(&path);
+    volume.set_annotation(RESTORE_ANNOTATION, &json!(Pending { path, copy }).to_string());
+}
+
+/// Restores this node's waiting volumes, until the process ends.
+pub async fn run(backups: Arc<Backups>) {
+    let mut changes = backups.cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
+    loop {
+        let mut has_failed = false;
+        let volumes = marked(&changes.view(), backups.cluster.name());
+        for volume in volumes {
+            has_failed |= !settle(&backups, volume.name()).await;
+        }
+        if has_failed {
+            tokio::time::sleep(RETRY).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn marked(view: &View, node: &str) -> Vec<Arc<Object>> {
+    let prefix = api::keys::prefix(PersistentVolume::KIND, None);
+    let mut volumes: Vec<_> = view.prefix(prefix.as_bytes(), None).filter_map(shared_object).collect();
+    volumes.retain(|volume| {
+        volume.annotation(RESTORE_ANNOTATION).is_some() && volume_node(volume) == Some(node)
+    });
+    volumes
+}
+
+/// Restores a volume if it waits, and removes its annotation. Returns whether that succeeded.
+async fn settle(backups: &Backups, name: &str) -> bool {
+    let cluster = &backups.cluster;
+    let Ok(view) = backups.view().await else { return false };
+    let volume = selection::get(&view, PersistentVolume::KIND, "", name);
+    let Some(volume) = volume.filter(|volume| volume_node(volume) == Some(cluster.name())) else {
+        return true;
+    };
+    let claim = selection::claim_of(&view, &volume);
+    drop(view);
+    if let Some((copy, path)) = of(&volume).zip(provisioned_path(&volume)) {
+        let restored = restore(backups, name, &copy, Path::new(path)).await;
+        let kind = PersistentVolumeClaim::KIND;
+        let report = match &restored {
+            Ok(()) => {
+                info!(volume = name, path, "restored a volume");
+                let message = format!("Restored the data of {:.0}", copy.time);
+                claim.map(|claim| Report::normal(kind, &claim, "VolumeRestored", &message))
+            }
+            Err(error) => {
+                warn!(volume = name, %error, "cannot restore a volume");
+                claim.map(|claim| Report::warning(kind, &claim, "VolumeFailedRestore", &error.to_string()))
+            }
+        };
+        Report::send_all(report.into_iter().collect(), cluster).await;
+        if restored.is_err() {
+            return false;
+        }
+    }
+    let unmark = |volume: &Object| {
+        let mut volume = volume.clone();
+        volume.edit_meta().annotations().key(RESTORE_ANNOTATION).remove();
+        Ok(volume)
+    };
+    let target = Target { kind: PersistentVolume::KIND, namespace: "", name };
+    backups.objects.change(target, WriteOptions::default(), unmark).await.is_ok()
+}
+
+async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) -> Result<(), BackupError> {
+    let is_abandoned = |view: &View| {
+        let volume = selection::get(view, PersistentVolume::KIND, "", name);
+        volume.is_none_or(|volume| provisioned_path(&volume).map(Path::new) != Some(path))
+    };
+    if path.exists() {
+        return Ok(());
+    }
+    let mut changes = backups.cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
+    let staging = beside(path, ".restoring");
+    let prepare = |staging: &Path| {
+        files::remove_tree(staging)?;
+        std::fs::create_dir_all(staging.parent().unwrap_or(staging))?;
+        files::private_dir(staging)
+    };
+    let work = async {
+        on_disk(&staging, prepare).await?;
+        let restic = backups.open(&backups.cluster.store.view()).await?;
+        let restored = restic.restore(&copy.snapshot, &staging).await?;
+        let publish = move |path: &Path| {
+            let parent = std::fs::File::open(path.parent().unwrap_or(path))?;
+            rustix::fs::syncfs(&parent)?;
+            std::fs::rename(restored, path)?;
+            parent.sync_all()
+        };
+        on_disk(path, publish).await
+    };
+    let result = tokio::select! {
+        result = work => result,
+        _ = changes.wait_for(is_abandoned) => Err(BackupError::Invalid("the volume was moved or deleted".into())),
+    };
+    let _ = on_disk(&staging, files::remove_tree).await;
+    result
+}
+
+pub fn beside(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_waits_at_a_new_path_until_it_gets_another() {
+        let mut volume = Object(json!({
+            "metadata": {"name": "pvc-1", "annotations": {"pv.kubernetes.io/provisioned-by": "skein.dev/local-path"}},
+            "spec": {"local": {"path": "/v/pvc-1_x_db"}, "claimRef": {"namespace": "x", "name": "db"}},
+        }));
+        assert_eq!(of(&volume), None);
+        mark(&mut volume, "/v/", "0123456789", VolumeCopy::default());
+        assert_eq!(provisioned_path(&volume), Some("/v/pvc-1_x_db_01234567"));
+        assert_eq!(of(&volume), Some(VolumeCopy::default()));
+        volume.0["spec"]["local"]["path"] = json!("/v/pvc-1_moved");
+        assert_eq!(of(&volume), None);
+    }
+}

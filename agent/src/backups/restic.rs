@@ -1,0 +1,411 @@
+//! Runs the `restic` program, version 0.14 or newer.
+//!
+//! Secrets reach it through its environment. It runs under the host name `skein-CLUSTER`, which marks the
+//! repository's locks that belong to this cluster. Commands that only read take no lock.
+
+use std::collections::VecDeque;
+use std::ffi::{CString, OsStr};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use api::skein_v1::BackupRepository;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
+
+use super::catalog::{OURS, Snapshot};
+use super::directory::Tunnel;
+use super::{BackupError, at, from_json, sys};
+
+/// The directory of restic's cache and temporary files, below the data directory.
+pub const DIRECTORY: &str = "restic";
+const OLDEST: (u32, u32) = (0, 14);
+/// The first version that restores sparse files.
+const SPARSE: (u32, u32) = (0, 15);
+/// restic is stopped if it reads and writes less than [`PROGRESS_BYTES`] in this time.
+const STALL: Duration = Duration::from_secs(600);
+/// The same for commands that move little data.
+const SHORT_STALL: Duration = Duration::from_secs(45);
+/// More than an idle restic transfers to refresh its lock.
+const PROGRESS_BYTES: u64 = 64 << 10;
+/// The longest output that is read into memory.
+const OUTPUT_MAX: u64 = 256 << 20;
+/// How much of the error output goes into a message.
+const LINES_KEPT: usize = 4;
+const LINE_MAX: u64 = 16 << 10;
+/// The agent's variables that restic needs to reach a server.
+const INHERITED: [&str; 9] = [
+    "PATH",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+];
+
+/// Access to one repository from this node.
+pub struct Restic {
+    repository: BackupRepository,
+    /// Leads to the repository if it is a directory on another node.
+    tunnel: Option<Tunnel>,
+    directory: PathBuf,
+    ca_file: Option<tempfile::NamedTempFile>,
+    version: (u32, u32),
+    node: String,
+    cluster: String,
+}
+
+/// A snapshot that was written.
+#[derive(Debug, Clone, Deserialize, serde::Serialize)]
+pub struct Saved {
+    #[serde(rename = "snapshot_id")]
+    pub snapshot: String,
+    #[serde(rename = "total_bytes_processed", default)]
+    pub bytes: u64,
+}
+
+/// The version of the installed restic, if it is recent enough.
+pub async fn version(node: &str) -> Result<(u32, u32), BackupError> {
+    let output = Command::new("restic").arg("version").kill_on_drop(true).output().await;
+    let text = String::from_utf8_lossy(&output.map(|output| output.stdout).unwrap_or_default()).into_owned();
+    let mut numbers = text.split([' ', '.']).skip(1).map(|number| number.parse::<u32>().ok());
+    let version = numbers.next().flatten().zip(numbers.next().flatten());
+    version.filter(|version| *version >= OLDEST).ok_or_else(|| BackupError::NoRestic { node: node.into() })
+}
+
+impl Restic {
+    pub async fn new(
+        data: &Path,
+        (cluster, node): (&str, &str),
+        repository: BackupRepository,
+        tunnel: Option<Tunnel>,
+    ) -> Result<Restic, BackupError> {
+        let (version, directory) = (version(node).await?, data.join(DIRECTORY));
+        let temporary = directory.join("tmp");
+        for path in [&directory, &temporary] {
+            images::files::private_dir(path).map_err(at(path))?;
+        }
+        let write = |pem: &String| {
+            let file = tempfile::NamedTempFile::new_in(&temporary)?;
+            std::fs::write(&file, pem).map(|()| file)
+        };
+        let ca = Some(&repository.credentials.ca_certificate).filter(|pem| !pem.is_empty());
+        let ca_file = ca.map(write).transpose().map_err(at(&temporary))?;
+        Ok(Restic {
+            repository,
+            tunnel,
+            directory,
+            ca_file,
+            version,
+            node: node.into(),
+            cluster: cluster.into(),
+        })
+    }
+
+    /// `launcher` is the command line up to restic's own arguments.
+    fn command_with(&self, launcher: &[&str], arguments: &[&str], confined: Option<&Path>) -> Command {
+        let BackupRepository { location, credentials } = &self.repository;
+        let mut command = Command::new(launcher[0]);
+        command.args(&launcher[1..]).args(["--quiet", "--cleanup-cache"]);
+        if let Some(file) = &self.ca_file {
+            command.arg("--cacert").arg(file.path());
+        }
+        command.args(arguments).env_clear();
+        command.envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        let variables = [
+            ("RESTIC_REPOSITORY", self.tunnel.as_ref().map_or(location, |tunnel| &tunnel.location).as_str()),
+            ("RESTIC_PASSWORD", &credentials.password),
+            ("AWS_ACCESS_KEY_ID", &credentials.access_key_id),
+            ("AWS_SECRET_ACCESS_KEY", &credentials.secret_access_key),
+            ("AWS_DEFAULT_REGION", &credentials.region),
+            // restic's memory grows with its threads.
+            ("GOMAXPROCS", "2"),
+        ];
+        command.envs(variables.into_iter().filter(|(_, value)| !value.is_empty()));
+        command
+            .env("RESTIC_CACHE_DIR", self.directory.join("cache"))
+            .env("TMPDIR", self.directory.join("tmp"));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        let confined = confined.and_then(|path| CString::new(path.as_os_str().as_bytes()).ok());
+        sys::prepare(&mut command, format!("skein-{}", self.cluster), confined);
+        command
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        self.command_with(&["restic"], arguments, None)
+    }
+
+    /// Runs a command while `exchange` serves its input and output.
+    async fn run_with<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        mut command: Command,
+        stall: Duration,
+        exchange: impl FnOnce(ChildStdin, ChildStdout) -> F,
+    ) -> Result<T, BackupError> {
+        let failed = |why: String| BackupError::Restic { node: self.node.clone(), why };
+        let program = command.as_std().get_program().display().to_string();
+        let mut child =
+            command.spawn().map_err(|error| failed(format!("cannot start {program}: {error}")))?;
+        let (Some(pid), Some(input), Some(output), Some(errors)) =
+            (child.id(), child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
+            return Err(failed("it has no pipes".into()));
+        };
+        // It would inherit the agent's protection from the OOM killer.
+        let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
+        let mut messages = Messages::default();
+        let ended = tokio::select! {
+            ended = async { tokio::join!(exchange(input, output), messages.read(errors), child.wait()) } => Some(ended),
+            () = stalled(pid, stall) => None,
+        };
+        let Some((exchanged, (), status)) = ended else {
+            messages.add(&format!("no progress for {} s: is the repository reachable?", stall.as_secs()));
+            return Err(failed(messages.text()));
+        };
+        let status = status.map_err(|error| failed(error.to_string()))?;
+        // 3 means that some files could not be read, which includes those that were deleted meanwhile.
+        let is_done = status.success() || (status.code() == Some(3) && !messages.has_unreadable);
+        match exchanged {
+            Ok(value) if is_done => Ok(value),
+            _ if !is_done && !messages.lines.is_empty() => Err(failed(messages.text())),
+            Ok(_) => Err(failed(status.to_string())),
+            Err(error) => Err(failed(format!("{error} ({status})"))),
+        }
+    }
+
+    async fn run(&self, command: Command, stall: Duration) -> Result<Vec<u8>, BackupError> {
+        self.run_with(command, stall, |_, output| read_all(output)).await
+    }
+
+    /// Checks the credentials, and creates the repository if there is none.
+    pub async fn open_or_create(&self) -> Result<(), BackupError> {
+        match self.run(self.command(&["cat", "config", "--no-lock"]), SHORT_STALL).await {
+            Err(BackupError::Restic { why, .. }) if why.contains("Is there a repository") => {
+                self.run(self.command(&["init"]), SHORT_STALL).await.map(drop)
+            }
+            opened => opened.map(drop),
+        }
+    }
+
+    /// Removes all locks of this cluster, and those of others that have not been refreshed for 30 minutes.
+    ///
+    /// restic takes a lock of its own host name as stale if no process has the lock's PID, and sends SIGHUP to find
+    /// out. In an empty PID namespace, it finds none and signals none.
+    pub async fn unlock(&self) -> Result<(), BackupError> {
+        let launcher = ["unshare", "--pid", "--fork", "--kill-child", "restic"];
+        self.run(self.command_with(&launcher, &["unlock"], None), SHORT_STALL).await.map(drop)
+    }
+
+    /// The snapshots that any cluster has written.
+    pub async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
+        let command = self.command(&["snapshots", "--json", "--no-lock", "--tag", OURS]);
+        let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL).await?)?;
+        Ok(listed.unwrap_or_default())
+    }
+
+    fn backup(&self, tags: &[String], confined: Option<&Path>) -> Command {
+        let mut command =
+            self.command_with(&["restic"], &["backup", "--json", "--host", &self.node], confined);
+        command.args(tags.iter().map(|tag| format!("--tag={tag}")));
+        command
+    }
+
+    /// Saves a directory as the only entry of a snapshot. `options` are further arguments of `restic backup`.
+    pub async fn save(&self, path: &Path, tags: &[String], options: &[&str]) -> Result<Saved, BackupError> {
+        let path = tokio::fs::canonicalize(path).await.map_err(at(path))?;
+        let mut command = self.backup(tags, Some(&path));
+        command.current_dir(path.parent().unwrap_or(&path)).args(options);
+        command.arg("--").arg(path.file_name().unwrap_or(OsStr::new("/")));
+        summary(&self.run(command, STALL).await?)
+    }
+
+    /// Saves the chunks as the file `name`, without writing them to this node's disk.
+    pub async fn save_file(
+        &self,
+        name: &str,
+        chunks: impl Iterator<Item = Vec<u8>>,
+        tags: &[String],
+    ) -> Result<Saved, BackupError> {
+        let mut command = self.backup(tags, None);
+        command.args(["--stdin", "--stdin-filename", name]);
+        let exchange = |mut input: ChildStdin, output| async move {
+            for chunk in chunks {
+                input.write_all(&chunk).await?;
+            }
+            drop(input);
+            read_all(output).await
+        };
+        summary(&self.run_with(command, STALL, exchange).await?)
+    }
+
+    fn dump(&self, snapshot: &str, name: &str) -> Command {
+        self.command(&["dump", "--no-lock", "--", snapshot, &format!("/{name}")])
+    }
+
+    /// Reads a JSON file that [`Restic::save_file`] saved.
+    pub async fn read_json<T: DeserializeOwned>(&self, snapshot: &str, name: &str) -> Result<T, BackupError> {
+        from_json(&self.run(self.dump(snapshot, name), SHORT_STALL).await?)
+    }
+
+    /// Returns the first line of a saved file, and writes the rest to `rest`.
+    pub async fn split_file(&self, snapshot: &str, name: &str, rest: &Path) -> Result<Vec<u8>, BackupError> {
+        let mut file = tokio::fs::File::create(rest).await.map_err(at(rest))?;
+        let exchange = |_: ChildStdin, output: ChildStdout| async move {
+            let (mut output, mut line) = (BufReader::new(output), Vec::new());
+            (&mut output).take(OUTPUT_MAX).read_until(b'\n', &mut line).await?;
+            tokio::io::copy_buf(&mut output, &mut file).await?;
+            file.flush().await.map(|()| line)
+        };
+        self.run_with(self.dump(snapshot, name), STALL, exchange).await
+    }
+
+    /// Restores what [`Restic::save`] saved into the empty directory `parent`, and returns its path.
+    pub async fn restore(&self, snapshot: &str, parent: &Path) -> Result<PathBuf, BackupError> {
+        let parent = tokio::fs::canonicalize(parent).await.map_err(at(parent))?;
+        let mut command = self.command_with(&["restic"], &["restore", "--no-lock"], Some(&parent));
+        command.args((self.version >= SPARSE).then_some("--sparse"));
+        command.arg("--target").arg(&parent).args(["--", snapshot]);
+        self.run(command, STALL).await?;
+        let entries: Vec<_> = std::fs::read_dir(&parent).map_err(at(&parent))?.flatten().take(2).collect();
+        match entries.as_slice() {
+            [only] if only.file_type().is_ok_and(|kind| kind.is_dir()) => Ok(only.path()),
+            _ => Err(BackupError::Unreadable(format!("snapshot {snapshot} does not hold one directory"))),
+        }
+    }
+
+    pub async fn forget(&self, snapshots: &[String]) -> Result<(), BackupError> {
+        for some in snapshots.chunks(1_000) {
+            let mut command = self.command(&["forget", "--"]);
+            command.args(some);
+            self.run(command, STALL).await?;
+        }
+        Ok(())
+    }
+
+    /// Frees the space of data that no snapshot uses.
+    pub async fn prune(&self) -> Result<(), BackupError> {
+        self.run(self.command(&["prune"]), STALL).await.map(drop)
+    }
+}
+
+async fn read_all(output: ChildStdout) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    output.take(OUTPUT_MAX).read_to_end(&mut bytes).await.map(|_| bytes)
+}
+
+/// The last line of the output of `restic backup`.
+fn summary(output: &[u8]) -> Result<Saved, BackupError> {
+    from_json(output.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default())
+}
+
+/// Returns once the process has transferred almost nothing for a whole period.
+async fn stalled(pid: u32, period: Duration) {
+    let transferred = || {
+        let text = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        let counters = text.lines().filter_map(|line| line.split_once("char: ")?.1.parse::<u64>().ok());
+        Some(counters.sum::<u64>())
+    };
+    let mut before = 0;
+    loop {
+        tokio::time::sleep(period).await;
+        match transferred() {
+            Some(now) if now < before + PROGRESS_BYTES => return,
+            now => before = now.unwrap_or(before),
+        }
+    }
+}
+
+/// The end of restic's error output.
+#[derive(Default)]
+struct Messages {
+    lines: VecDeque<String>,
+    /// Whether a file that still exists could not be read.
+    has_unreadable: bool,
+}
+
+impl Messages {
+    async fn read(&mut self, errors: ChildStderr) {
+        let (mut errors, mut line) = (BufReader::new(errors), Vec::new());
+        while let Ok(1..) = (&mut errors).take(LINE_MAX).read_until(b'\n', &mut line).await {
+            self.add(&String::from_utf8_lossy(&line));
+            line.clear();
+        }
+    }
+
+    fn add(&mut self, line: &str) {
+        let json: Value = serde_json::from_str(line).unwrap_or_default();
+        let (error, text) = (&json["error"], |value: &Value| value.as_str().map(String::from));
+        let line = if json["message_type"] == "error" {
+            // Older versions report the error's number, newer ones its text.
+            let number = error["Err"].as_i64().map(|number| io::Error::from_raw_os_error(number as i32));
+            let why = text(&error["message"]).or(number.map(|error| error.to_string())).unwrap_or_default();
+            let is_gone = why.ends_with("no such file or directory") || error["Err"] == nix::libc::ENOENT;
+            if is_gone || json["during"] == "scan" {
+                return;
+            }
+            self.has_unreadable = true;
+            format!("cannot read {}: {why}", text(&json["item"]).unwrap_or_default())
+        } else {
+            text(&json["message"]).unwrap_or_else(|| line.into())
+        };
+        // Older versions end some errors with a stack trace.
+        let is_trace = line.starts_with(['\t'])
+            || ["github.com/", "main.", "runtime."].iter().any(|start| line.starts_with(start));
+        let line: String =
+            line.trim().trim_start_matches("Fatal: ").replace('\n', " ").chars().take(400).collect();
+        if !is_trace && !line.is_empty() && !self.lines.contains(&line) {
+            self.lines.push_back(line);
+            self.lines.drain(..self.lines.len().saturating_sub(LINES_KEPT));
+        }
+    }
+
+    fn text(&mut self) -> String {
+        self.lines.make_contiguous().join(" ")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_file_is_no_error_but_an_unreadable_one_is() {
+        let report = |error: &str| {
+            let mut messages = Messages::default();
+            messages.add(&format!(
+                r#"{{"message_type":"error","error":{error},"during":"archival","item":"v/a"}}"#
+            ));
+            (messages.has_unreadable, messages.text())
+        };
+        assert_eq!(report(r#"{"Op":"lstat","Path":"v/a","Err":2}"#), (false, String::new()));
+        assert_eq!(report(r#"{"message":"lstat v/a: no such file or directory"}"#), (false, String::new()));
+        assert_eq!(report(r#"{"Err":5}"#), (true, "cannot read v/a: Input/output error (os error 5)".into()));
+        assert!(report(r#"{"message":"read v/a: input/output error"}"#).0 && report("{}").0);
+    }
+
+    #[test]
+    fn only_the_end_of_a_long_error_output_is_kept() {
+        let mut messages = Messages::default();
+        (0..100_000).for_each(|number| messages.add(&format!("Fatal: {number}\n")));
+        assert_eq!(messages.text(), "99996 99997 99998 99999");
+    }
+
+    #[tokio::test]
+    async fn a_process_that_transfers_nothing_has_stalled() {
+        let start = |line| Command::new("sh").args(["-c", line]).kill_on_drop(true).spawn().unwrap();
+        let (idle, busy) = (start("exec sleep 60"), start("exec cat /dev/zero >/dev/null"));
+        let period = Duration::from_millis(500);
+        tokio::select! {
+            () = stalled(busy.id().unwrap(), period) => panic!("a busy process has not stalled"),
+            () = stalled(idle.id().unwrap(), 2 * period) => {}
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Restores single volumes into a running cluster.
+//!
+//! A claim that has a volume gets its data replaced by a move ([`crate::node::moves`]), which keeps the current data
+//! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]).
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use api::Object;
+use api::skein_v1::{BackupVolume, MoveRequest, RestoringVolume, VolumeCopy, VolumeRestore, VolumeRestoring};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
+use control::directory::{DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
+use control::health::{Health, nodes_with_health};
+use images::files;
+use raft_store::View;
+use serde_json::{Value, json};
+
+use super::catalog::{self, Manifest, Snapshot};
+use super::restic::Restic;
+use super::{BackupError, Backups, on_disk, pending, selection};
+use crate::clock;
+use crate::node::moves::{Fill, Filling, Mover};
+use crate::objects::delete::DeleteOptions;
+use crate::objects::{Target, WriteOptions};
+use crate::recovery::AUDIT;
+
+/// A volume in a backup, with its PersistentVolume and claim as they were.
+struct Source {
+    backup: String,
+    node: String,
+    copy: VolumeCopy,
+    objects: [Value; 2],
+}
+
+/// The data of moves that have an origin, which maps each claim to its snapshot.
+pub fn fill(backups: Arc<Backups>) -> Fill {
+    Arc::new(move |filling| {
+        let backups = backups.clone();
+        Box::pin(async move { backups.fill(filling).await.map_err(|error| error.to_string()) })
+    })
+}
+
+impl Backups {
+    async fn fill(&self, Filling { origin, claim, directory, .. }: Filling) -> Result<(), BackupError> {
+        let restic = self.open(&self.view().await?).await?;
+        let restored = restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
+        // The restored directory takes the place of its parent, to keep its own owner, mode and attributes.
+        let replace = move |directory: &Path| {
+            let aside = pending::beside(directory, "~");
+            files::remove_tree(&aside)?;
+            std::fs::rename(restored, &aside)?;
+            std::fs::rename(aside, directory)
+        };
+        on_disk(&directory, replace).await
+    }
+
+    pub async fn restore(
+        &self,
+        mover: &Mover,
+        request: VolumeRestore,
+    ) -> Result<VolumeRestoring, BackupError> {
+        let VolumeRestore { namespace, claims, from, backup, node, dry_run } = request;
+        if claims.is_empty() || (from.is_some() && claims.len() > 1) {
+            return Err(BackupError::Invalid("name one volume with --from, and at least one without".into()));
+        }
+        let view = self.view().await?;
+        let restic = self.open(&view).await?;
+        let snapshots = restic.snapshots().await?;
+        let (mut result, mut origin, mut new) = (VolumeRestoring::default(), BTreeMap::new(), Vec::new());
+        for name in &claims {
+            let wanted = from.as_ref().unwrap_or(name);
+            let label = if wanted.contains('/') { wanted.clone() } else { format!("{namespace}/{wanted}") };
+            let found = match &backup {
+                Some(id) => Some(catalog::find(&snapshots, id)?),
+                None => catalog::newest_with(&snapshots, &self.lineage(&view), &label),
+            };
+            let source = source(&restic, found, &label).await?;
+            let claim = selection::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
+            let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
+            let replaces = claim.as_ref().is_some_and(is_bound);
+            if replaces {
+                origin.insert(name.clone(), source.copy.snapshot.clone());
+            } else {
+                let place = place(&view, node.as_deref(), &source)?;
+                new.push((new_objects(&source, claim.clone(), (&namespace, name), &place), claim.is_some()));
+            }
+            let Source { backup, copy, .. } = source;
+            result.volumes.push(RestoringVolume { claim: name.clone(), backup, copy, replaces });
+        }
+        if !origin.is_empty() {
+            let claims = origin.keys().cloned().collect();
+            let request = MoveRequest { namespace, claims, node, dry_run, ..MoveRequest::default() };
+            result.replacement = Some(mover.start(request, Some(json!(origin))).await?);
+        }
+        for (objects, has_claim) in new.into_iter().filter(|_| !dry_run) {
+            self.create(objects, has_claim).await?;
+        }
+        Ok(result)
+    }
+
+    /// This cluster, and the one that it was restored from.
+    fn lineage(&self, view: &View) -> Vec<String> {
+        let audits = view.prefix(AUDIT.as_bytes(), None);
+        let audits = audits.filter_map(|entry| serde_json::from_slice::<Value>(entry.value()).ok());
+        let earlier = audits.filter_map(|audit| Some(audit["cluster"].as_str()?.to_string()));
+        earlier.chain([self.cluster.identity.cluster.clone()]).collect()
+    }
+
+    /// The volume comes first, so that the claim never gets an empty one.
+    async fn create(&self, [volume, claim]: [Object; 2], has_claim: bool) -> Result<(), BackupError> {
+        let (objects, options, name) = (&self.objects, WriteOptions::default, volume.name().to_string());
+        objects.create(PersistentVolume::KIND, "", volume.0.into(), options()).await?;
+        let (kind, namespace) = (PersistentVolumeClaim::KIND, claim.namespace());
+        let bind = |claim: &Object| {
+            let mut claim = claim.clone();
+            PersistentVolumeClaim::edit(&mut claim).spec().volume_name().set(&name);
+            Ok(claim)
+        };
+        let bound = match has_claim {
+            true => objects
+                .change(Target { kind, namespace, name: claim.name() }, options(), bind)
+                .await
+                .map(drop),
+            false => objects.create(kind, namespace, bind(&claim)?.0.into(), options()).await.map(drop),
+        };
+        if bound.is_err() {
+            let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &name };
+            let _ = objects.delete(target, &DeleteOptions::default()).await;
+        }
+        Ok(bound?)
+    }
+}
+
+async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Result<Source, BackupError> {
+    let Some(backup) = backup else {
+        let why =
+            format!("no backup of this cluster has a copy of the volume {label:.320}: see 'skein backup ls'");
+        return Err(BackupError::Invalid(why));
+    };
+    let Manifest { contents, mut objects, .. } = super::manifest(restic, backup).await?;
+    let copies = contents.volumes.into_iter().filter(|volume| volume.claim == label && volume.copy.is_some());
+    // A released volume has the name of its former claim, which may have been created again.
+    let found =
+        copies.max_by_key(|volume| objects.get(&volume.name).is_some_and(|[_, claim]| claim.is_object()));
+    let Some(BackupVolume { name, node, copy: Some(copy), .. }) = found else {
+        let id = contents.id;
+        let why =
+            format!("backup {id} has no copy of the volume {label:.320}: see 'skein backup inspect {id}'");
+        return Err(BackupError::Invalid(why));
+    };
+    Ok(Source { backup: contents.id, node, copy, objects: objects.remove(&name).unwrap_or_default() })
+}
+
+/// The node of a new volume, and the parent of its directory.
+fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, String), BackupError> {
+    let name = wanted.unwrap_or(&source.node);
+    let is_down = nodes_with_health(view, |health| health != Health::Healthy).iter().any(|down| down == name);
+    let node = selection::get(view, Node::KIND, "", name).filter(|_| !is_down);
+    let Some(default) = node.as_ref().and_then(|node| node.annotation(VOLUMES_DIR_ANNOTATION)) else {
+        return Err(BackupError::Invalid(format!(
+            "{name:.253} is not a ready node: choose another with --node"
+        )));
+    };
+    let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
+    let class = selection::get(view, api::typed::StorageClass::KIND, "", class);
+    let of_class = class.as_ref().and_then(|class| class.0["parameters"]["path"].as_str());
+    Ok((name.into(), of_class.unwrap_or(default).into()))
+}
+
+/// A volume that waits for the source's data, and its claim: the existing one, or one like the source's.
+fn new_objects(
+    source: &Source,
+    claim: Option<Object>,
+    (namespace, name): (&str, &str),
+    (node, parent): &(String, String),
+) -> [Object; 2] {
+    let [old, old_claim] = &source.objects;
+    let claim = claim.unwrap_or_else(|| {
+        let spec = json!({
+            "accessModes": old["spec"]["accessModes"], "storageClassName": old["spec"]["storageClassName"],
+            "resources": {"requests": old["spec"]["capacity"]},
+        });
+        let mut metadata = json!({"namespace": namespace, "name": name});
+        if old_claim["metadata"]["name"] == name {
+            for field in ["labels", "annotations"] {
+                metadata[field] = old_claim["metadata"][field].clone();
+            }
+        }
+        Object(
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
+        )
+    });
+    let on_node =
+        json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    let (id, wanted) = (clock::uuid(), &claim.0["spec"]);
+    let mut volume = Object(json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {
+            "name": format!("pvc-{id}"), "finalizers": [DIRECTORY_FINALIZER],
+            "annotations": {"pv.kubernetes.io/provisioned-by": "skein.dev/local-path"},
+        },
+        "spec": {
+            "capacity": {"storage": wanted["resources"]["requests"]["storage"]}, "accessModes": wanted["accessModes"],
+            "storageClassName": wanted["storageClassName"],
+            "persistentVolumeReclaimPolicy": old["spec"]["persistentVolumeReclaimPolicy"],
+            "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
+        },
+    }));
+    pending::mark(&mut volume, parent, &id, source.copy.clone());
+    [volume, claim]
+}

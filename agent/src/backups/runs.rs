@@ -1,0 +1,296 @@
+//! The leader's part: starts a backup when one is requested or due, collects what the nodes save, and applies the
+//! retention.
+//!
+//! A backup ends with its leader's term. The next leader records it as failed, and removes its leftovers with the next one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::skein_v1::{BackupContents, BackupResult, BackupRun, VolumeCopy};
+use api::typed::Image;
+use futures_util::future::join_all;
+use images::Digest;
+use jiff::Timestamp;
+use raft_store::{Epoch, View};
+use serde_json::json;
+use tokio::sync::Semaphore;
+use tracing::{info, warn};
+
+use super::catalog::{self, Manifest};
+use super::jobs::{Job, SavedBlobs, SavedVolumes};
+use super::restic::Restic;
+use super::selection::{self, Group};
+use super::settings::{self, HISTORY, History, REQUEST, SETTINGS, Settings};
+use super::{BackupError, Backups};
+use crate::clock;
+use crate::node::images::digests;
+use crate::objects::holds;
+use crate::recovery::backup;
+use crate::store::TransactionBuilder;
+use crate::timing;
+
+/// Interval between checks of whether a backup is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of nodes that save volumes at the same time.
+const NODES_AT_ONCE: usize = 8;
+/// The number of blobs in one job, which must fit a frame of the mesh.
+const BLOBS_AT_ONCE: usize = 50_000;
+/// How many problems and warnings of a run are kept in the store.
+const LINES_MAX: usize = 20;
+
+/// Runs while this node leads.
+pub async fn lead(backups: &Backups, epoch: Epoch) {
+    let store = &backups.cluster.store;
+    let mut changes = store.subscribe().key(SETTINGS).key(REQUEST).key(HISTORY);
+    loop {
+        let view = changes.view();
+        let Ok(settings) = Settings::of(&view) else {
+            drop(view);
+            if changes.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        let (history, now) = (History::of(&view), clock::wall());
+        let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
+        if let Some((id, started)) = history.running.clone() {
+            let why = "it was interrupted, because the leader changed".into();
+            record(backups, epoch, &view, history.after(ended(id, started, Err(why)))).await;
+        } else if let Some(id) = settings::stored(&view, REQUEST).or_else(due) {
+            let running = History { running: Some((id.clone(), now)), ..history.clone() };
+            let is_started = record(backups, epoch, &view, running).await;
+            drop(view);
+            if is_started {
+                let is_over =
+                    |view: &View| History::of(view).running.is_none_or(|(running, _)| running != id);
+                tokio::select! {
+                    run = attempt(backups, &id, now) => finish(backups, epoch, run).await,
+                    _ = changes.wait_for(is_over) => {}
+                }
+            }
+        } else {
+            drop(view);
+            let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
+        }
+    }
+}
+
+/// Writes the history, unless the records have changed since `view`. A backup that starts takes the request.
+async fn record(backups: &Backups, epoch: Epoch, view: &View, history: History) -> bool {
+    let mut plan = TransactionBuilder::new().put(HISTORY, json!(history).to_string());
+    for key in [SETTINGS, HISTORY, REQUEST] {
+        plan = plan.expect_unchanged(key, view.get(key.as_bytes()));
+    }
+    if history.running.is_some() {
+        plan = plan.delete(REQUEST);
+    }
+    let store = &backups.cluster.store;
+    if let Ok(revision) = store.transact(plan.build(), Some(epoch)).await {
+        return store.at_least(revision).await.is_some();
+    }
+    tokio::time::sleep(timing::RETRY_PAUSE).await;
+    false
+}
+
+async fn finish(backups: &Backups, epoch: Epoch, run: BackupRun) {
+    match run.result {
+        BackupResult::Complete => info!(id = run.id, warnings = ?run.warnings, "backup complete"),
+        result => warn!(id = run.id, problems = ?run.problems, "backup {}", result.as_str()),
+    }
+    loop {
+        let view = backups.cluster.store.view();
+        let history = History::of(&view);
+        if history.running.is_none() || record(backups, epoch, &view, history.after(run.clone())).await {
+            return;
+        }
+    }
+}
+
+fn ended(id: String, started: Timestamp, saved: Result<Manifest, String>) -> BackupRun {
+    let (result, problems, warnings) = match saved {
+        Ok(manifest) => (manifest.result(), manifest.contents.problems(), manifest.contents.warnings),
+        Err(why) => (BackupResult::Failed, vec![why], Vec::new()),
+    };
+    let [problems, warnings] = [problems, warnings].map(|mut lines| {
+        if let Some(more @ 1..) = lines.len().checked_sub(LINES_MAX) {
+            lines.truncate(LINES_MAX);
+            lines.push(format!("{more} more: see 'skein backup inspect {id}'"));
+        }
+        lines
+    });
+    BackupRun { id, started, ended: clock::wall(), result, problems, warnings }
+}
+
+async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
+    let opened = async {
+        let restic = backups.open(&backups.view().await?).await?;
+        restic.unlock().await.map(|()| restic)
+    };
+    let restic = match opened.await {
+        Ok(restic) => restic,
+        Err(error) => return ended(id.into(), started, Err(error.to_string())),
+    };
+    let saved = save(backups, &restic, id).await.map_err(|error| error.to_string());
+    // Also after a failure, whose leftovers may be what fills the repository.
+    let expired = expire(backups, &restic, id).await;
+    let mut run = ended(id.into(), started, saved);
+    run.warnings.extend(expired.err().map(|error| format!("old backups were not removed: {error}")));
+    run
+}
+
+async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, BackupError> {
+    let (view, cluster, time) = (backups.view().await?, &backups.cluster.identity.cluster, clock::wall());
+    // After the view, so that they decrypt all that is in it.
+    let keys = backups.objects.keys.data_keys().await?;
+    let (revision, read) = (view.revision().0, view.clone());
+    let stopped = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
+    let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
+    let (selection::Selection { volumes, objects, groups, left_out }, images) = planned.map_err(stopped)?;
+    let state = backup::make(&backups.cluster, view).await.map_err(stopped)?;
+    let chunks = std::iter::once(format!("{}\n", json!(*keys)).into_bytes()).chain(state);
+    let state = restic.save_file(catalog::STATE, chunks, &catalog::tags(cluster, id, catalog::STATE)).await?;
+
+    let contents = BackupContents {
+        id: id.into(),
+        cluster: cluster.clone(),
+        time,
+        volumes,
+        left_out,
+        ..Default::default()
+    };
+    let mut manifest =
+        Manifest { format: catalog::FORMAT, contents, state: state.snapshot, objects, ..Default::default() };
+    save_volumes(backups, revision, groups, &mut manifest.contents).await;
+    let mut missing = images.values().flatten().copied().collect();
+    let mut bytes = state.bytes + save_blobs(backups, revision, &mut missing, &mut manifest).await;
+    if !missing.is_empty() || manifest.result() == BackupResult::Partial {
+        let snapshots = restic.snapshots().await?;
+        if let Some(previous) =
+            catalog::backups(&snapshots).into_iter().rfind(|one| one.tag("cluster") == cluster)
+        {
+            manifest.take_over(&super::manifest(restic, previous).await?, &snapshots, &mut missing);
+        }
+    }
+    let contents = &mut manifest.contents;
+    for (name, blobs) in images {
+        let is_whole = blobs.iter().all(|blob| !missing.contains(blob));
+        if is_whole { &mut contents.images } else { &mut contents.missing_images }.push(name);
+    }
+    bytes +=
+        contents.volumes.iter().filter_map(|volume| volume.copy.as_ref()).map(|copy| copy.bytes).sum::<u64>();
+    let text = std::iter::once(json!(manifest).to_string().into_bytes());
+    restic.save_file(catalog::MANIFEST, text, &manifest.tags(bytes)).await?;
+    Ok(manifest)
+}
+
+/// The blobs of each image. An image that only containers still use goes by its digest.
+fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
+    let (mut images, mut named) = (BTreeMap::new(), BTreeSet::new());
+    for image in selection::all(view, Image::KIND) {
+        let spec = Image::of(&image).spec();
+        named.insert(spec.digest().to_string());
+        images.extend(digests(&image).map(|blobs| (spec.reference().to_string(), blobs)));
+    }
+    for image in holds::all(view) {
+        let digest = Image::of(&image).spec().digest();
+        images.extend(
+            digests(&image).filter(|_| !named.contains(digest)).map(|blobs| (digest.to_string(), blobs)),
+        );
+    }
+    images
+}
+
+async fn save_volumes(
+    backups: &Backups,
+    revision: u64,
+    groups: BTreeMap<String, Vec<Group>>,
+    contents: &mut BackupContents,
+) {
+    let slots = Semaphore::new(NODES_AT_ONCE);
+    let nodes = groups
+        .into_iter()
+        .map(|(node, groups)| save_node(backups, &slots, (&contents.id, revision), node, groups));
+    let mut copies = BTreeMap::<String, Result<VolumeCopy, String>>::new();
+    for saved in join_all(nodes).await {
+        copies.extend(saved.copies);
+        contents.warnings.extend(saved.warnings);
+    }
+    for volume in &mut contents.volumes {
+        match copies.remove(&volume.name) {
+            Some(Ok(copy)) => volume.copy = Some(copy),
+            Some(Err(why)) => volume.problem = Some(why),
+            None => {}
+        }
+    }
+}
+
+async fn save_node(
+    backups: &Backups,
+    slots: &Semaphore,
+    (backup, revision): (&str, u64),
+    node: String,
+    groups: Vec<Group>,
+) -> SavedVolumes {
+    let (_slot, mut all, mut is_lost) = (slots.acquire().await, SavedVolumes::default(), false);
+    for group in groups {
+        let job = Job::Volumes { backup: backup.into(), revision, group: group.clone() };
+        let saved = match is_lost {
+            true => Err(BackupError::Unreachable { node: node.clone() }),
+            false => backups.ask::<SavedVolumes>(&node, &job).await,
+        };
+        match saved {
+            Ok(saved) => {
+                all.copies.extend(saved.copies);
+                all.warnings.extend(saved.warnings);
+            }
+            Err(error) => {
+                is_lost = matches!(error, BackupError::Unreachable { .. });
+                all.copies.extend(group.volumes.into_iter().map(|name| (name, Err(error.to_string()))));
+            }
+        }
+    }
+    all
+}
+
+/// Has one node after the other save those of the `missing` blobs that it holds. Returns their size.
+async fn save_blobs(
+    backups: &Backups,
+    revision: u64,
+    missing: &mut BTreeSet<Digest>,
+    manifest: &mut Manifest,
+) -> u64 {
+    let (mut members, suspects) = (backups.cluster.roster.all(), backups.cluster.suspects());
+    // Always in the same order, so that a node finds its blobs unchanged in its previous snapshot.
+    members.sort_by_key(|member| (suspects.contains(&member.node_id()), member.name.clone()));
+    let (mut bytes, mut failures) = (0, Vec::new());
+    for member in members {
+        for blobs in Vec::from_iter(missing.clone()).chunks(BLOBS_AT_ONCE) {
+            let (backup, blobs) = (manifest.contents.id.clone(), blobs.iter().copied().collect());
+            match backups.ask::<SavedBlobs>(&member.name, &Job::Blobs { backup, revision, blobs }).await {
+                Ok(Some((saved, blobs))) => {
+                    missing.retain(|blob| !blobs.contains(blob));
+                    bytes += saved.bytes;
+                    manifest.blobs.insert(saved.snapshot, blobs);
+                }
+                Ok(None) => {}
+                Err(error) => failures.push(format!("images: {error}")),
+            }
+        }
+    }
+    if !missing.is_empty() {
+        manifest.contents.warnings.extend(failures);
+    }
+    bytes
+}
+
+/// Removes the backups beyond the number to keep, and what unfinished ones left.
+async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
+    let (snapshots, view) = (restic.snapshots().await?, backups.view().await?);
+    let Some(in_use) = super::in_use(&view) else { return Ok(()) };
+    let (cluster, keep) = (backups.cluster.identity.cluster.as_str(), Settings::of(&view)?.schedule.keep);
+    drop(view);
+    // A node that was lost during this backup has left its lock.
+    restic.unlock().await?;
+    super::forget(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use)).await?;
+    restic.prune().await
+}

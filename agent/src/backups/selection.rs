@@ -1,0 +1,186 @@
+//! Decides which volumes a backup holds, and which of them are saved together between their pods' hooks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::kinds::Kind;
+use api::skein_v1::BackupVolume;
+use api::typed::{PersistentVolume, PersistentVolumeClaim, Pod};
+use api::{Object, keys};
+use control::directory::{DIRECTORY_FINALIZER, claim_name, provisioned_path, volume_node};
+use raft_store::View;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{hooks, pending};
+use crate::store::decode_object;
+
+/// Volumes of one node, and the pods whose hooks run around them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    pub volumes: BTreeSet<String>,
+    /// Their keys in the store.
+    pub pods: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub struct Selection {
+    /// Only a volume that waits to be restored has a copy already.
+    pub volumes: Vec<BackupVolume>,
+    /// Each volume and its claim.
+    pub objects: BTreeMap<String, [Value; 2]>,
+    /// By node.
+    pub groups: BTreeMap<String, Vec<Group>>,
+    pub left_out: Vec<String>,
+}
+
+pub fn all(view: &View, kind: &Kind) -> Vec<Object> {
+    view.prefix(keys::prefix(kind, None).as_bytes(), None)
+        .filter_map(|entry| decode_object(entry).ok())
+        .collect()
+}
+
+pub fn get(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Object> {
+    decode_object(view.get(keys::object(kind, namespace, name).as_bytes())?).ok()
+}
+
+/// `NAMESPACE/NAME` of the claim that a volume has or had, or else the volume's name.
+pub fn label(volume: &Object) -> String {
+    let claim = PersistentVolume::of(volume).spec().claim_ref();
+    if claim.exists() { format!("{}/{}", claim.namespace(), claim.name()) } else { volume.name().into() }
+}
+
+pub fn claim_of(view: &View, volume: &Object) -> Option<Object> {
+    let reference = PersistentVolume::of(volume).spec().claim_ref();
+    let claim = get(view, PersistentVolumeClaim::KIND, reference.namespace(), reference.name())?;
+    ["", claim.uid()].contains(&reference.uid()).then_some(claim)
+}
+
+/// What the pods that use a claim ask for.
+#[derive(Default)]
+struct Wishes {
+    is_excluded: bool,
+    /// The pods that have hooks.
+    pods: BTreeSet<String>,
+}
+
+fn wishes(view: &View) -> BTreeMap<String, Wishes> {
+    let mut wishes = BTreeMap::<String, Wishes>::new();
+    let prefix = keys::prefix(Pod::KIND, None);
+    for pod in view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()) {
+        let excluded = pod.annotation("backup.velero.io/backup-volumes-excludes").unwrap_or("");
+        for volume in Pod::of(&pod).spec().volumes() {
+            let Some(claim) = claim_name(&pod, volume.json()) else { continue };
+            let own = wishes.entry(format!("{}/{claim}", pod.namespace())).or_default();
+            own.is_excluded |= excluded.split(',').any(|name| name.trim() == volume.name());
+            own.pods
+                .extend(hooks::has_any(&pod).then(|| keys::object(Pod::KIND, pod.namespace(), pod.name())));
+        }
+    }
+    wishes
+}
+
+fn is_excluded(claim: &Object) -> bool {
+    claim.annotation("skein.dev/backup") == Some("false")
+        || claim.0["metadata"]["labels"]["velero.io/exclude-from-backup"] == "true"
+}
+
+pub fn select(view: &View) -> Selection {
+    let (mut selection, mut wishes) = (Selection::default(), wishes(view));
+    for volume in all(view, PersistentVolume::KIND) {
+        let (claim, label) = (claim_of(view, &volume), label(&volume));
+        let wishes = claim.as_ref().and_then(|_| wishes.remove(&label)).unwrap_or_default();
+        let Some(node) = provisioned_path(&volume).and(volume_node(&volume)) else {
+            selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
+            continue;
+        };
+        // Without the finalizer, it has never been used.
+        if !volume.finalizers().contains(&DIRECTORY_FINALIZER) || (volume.is_deleting() && claim.is_none()) {
+            continue;
+        }
+        if wishes.is_excluded || claim.as_ref().is_some_and(is_excluded) {
+            selection.left_out.push(format!("{label}: it is excluded"));
+            continue;
+        }
+        let (name, copy) = (volume.name().to_string(), pending::of(&volume));
+        if copy.is_none() {
+            let groups = selection.groups.entry(node.into()).or_default();
+            let mut group = Group { volumes: [name.clone()].into(), pods: wishes.pods.clone() };
+            for other in groups.extract_if(.., |other| !other.pods.is_disjoint(&wishes.pods)) {
+                group.volumes.extend(other.volumes);
+                group.pods.extend(other.pods);
+            }
+            groups.push(group);
+        }
+        let listed =
+            BackupVolume { name: name.clone(), claim: label, node: node.into(), copy, problem: None };
+        selection.volumes.push(listed);
+        selection.objects.insert(name, [volume.0, claim.map_or(Value::Null, |claim| claim.0)]);
+    }
+    selection
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn volume(name: &str, claim_metadata: Value, change: impl Fn(&mut Value)) -> [(String, Vec<u8>); 2] {
+        let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n"]});
+        let mut volume = json!({
+            "metadata": {"name": format!("pvc-{name}"), "finalizers": [DIRECTORY_FINALIZER],
+                "annotations": {"pv.kubernetes.io/provisioned-by": "skein.dev/local-path"}},
+            "spec": {"local": {"path": format!("/v/pvc-{name}_x")}, "claimRef": {"namespace": "x", "name": name},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}}},
+        });
+        change(&mut volume);
+        [
+            (keys::object(PersistentVolume::KIND, "", &format!("pvc-{name}")), volume),
+            (keys::object(PersistentVolumeClaim::KIND, "x", name), json!({"metadata": claim_metadata})),
+        ]
+        .map(|(key, object)| (key, object.to_string().into_bytes()))
+    }
+
+    fn pod(name: &str, annotations: Value, claims: &[&str]) -> (String, Vec<u8>) {
+        let volumes =
+            claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
+        let metadata = json!({"namespace": "x", "name": name, "annotations": annotations});
+        let pod = json!({"metadata": metadata, "spec": {"volumes": volumes.collect::<Value>()}});
+        (keys::object(Pod::KIND, "x", name), pod.to_string().into_bytes())
+    }
+
+    #[test]
+    fn volumes_that_share_a_pod_with_hooks_are_saved_together() {
+        let hook = || json!({"skein.dev/pre-backup": "x"});
+        let mut entries: Vec<_> =
+            ["a", "b", "c", "d"].iter().flat_map(|name| volume(name, json!({}), |_| {})).collect();
+        entries.extend([
+            pod("p", hook(), &["a", "c"]),
+            pod("q", hook(), &["b", "c"]),
+            pod("r", json!({}), &["a", "d"]),
+        ]);
+        let groups = &select(&crate::testing::view(&entries)).groups["n"];
+        let sizes: Vec<_> = groups.iter().map(|group| (group.volumes.len(), group.pods.len())).collect();
+        assert_eq!(sizes, [(3, 2), (1, 0)]);
+    }
+
+    #[test]
+    fn excluded_and_foreign_volumes_are_named_and_unused_ones_are_not() {
+        let mut entries = [
+            volume("a", json!({"annotations": {"skein.dev/backup": "false"}}), |_| {}),
+            volume("b", json!({"labels": {"velero.io/exclude-from-backup": "true"}}), |_| {}),
+            volume("c", json!({}), |_| {}),
+            volume("d", json!({}), |volume| volume["spec"]["local"]["path"] = json!("/srv")),
+            volume("e", json!({}), |volume| volume["metadata"]["finalizers"] = json!([])),
+            volume("f", json!({}), |_| {}),
+        ]
+        .concat();
+        entries.push(pod("p", json!({"backup.velero.io/backup-volumes-excludes": "z, c"}), &["c", "f"]));
+        let selection = select(&crate::testing::view(&entries));
+        assert_eq!(
+            selection.left_out.iter().map(|line| &line[..3]).collect::<Vec<_>>(),
+            ["x/a", "x/b", "x/c", "x/d"]
+        );
+        assert_eq!(selection.volumes.iter().map(|volume| &volume.claim).collect::<Vec<_>>(), ["x/f"]);
+    }
+}

@@ -5,6 +5,7 @@
 
 mod build;
 mod files;
+mod groups;
 mod health;
 mod keys;
 mod placement;
@@ -41,7 +42,7 @@ pub struct Context<'a> {
     /// The digest and the `Config` of an image that the cluster has.
     pub image: &'a dyn Fn(&str) -> Option<(String, Value)>,
     pub read: &'a dyn Fn(Source<'_>) -> Result<Vec<u8>, String>,
-    /// The networks, claims, Secrets and ConfigMaps that exist.
+    /// The networks, volumes, Secrets and ConfigMaps that exist, and the stack's workloads.
     pub existing: &'a [Object],
 }
 
@@ -165,6 +166,7 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
         services.push(service);
     }
     ports::check_unique(&services)?;
+    groups::align(&mut services, &resources.nfs_claims, context)?;
     stack.services = in_order(services)?;
     stack.warnings = project.finish();
     Ok(stack)

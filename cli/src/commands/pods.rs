@@ -79,8 +79,14 @@ pub fn trouble(pod: &Value) -> Option<String> {
         let (name, waiting) = (status["name"].as_str()?, &status["state"]["waiting"]);
         let reason = waiting["reason"].as_str().unwrap_or("");
         let message = waiting["message"].as_str().filter(|message| !message.is_empty()).unwrap_or(reason);
+        let last = &status["lastState"]["terminated"];
+        let cause = match last["message"].as_str().filter(|_| last["startedAt"].is_null()) {
+            _ if reason != "CrashLoopBackOff" || last.is_null() => String::new(),
+            Some(why) => format!(" ({why})"),
+            None => format!(" (exit code {})", last["exitCode"]),
+        };
         (!matches!(reason, "" | "ContainerCreating" | "PodInitializing"))
-            .then(|| format!("{name}: {message}"))
+            .then(|| format!("{name}: {message}{cause}"))
     });
     told.next()
 }

@@ -3,10 +3,13 @@
 use api::Object;
 use serde_json::{Value, json};
 
-use super::Draft;
+use super::{Draft, SERVICE};
 
-const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 const ARCHITECTURE: &str = "kubernetes.io/arch";
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+/// The annotation of a pod template with the node that has its files. A deploy from another node keeps it.
+const PINNED: &str = "skein.dev/stack-node";
 
 pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool) -> Result<(), String> {
     let mut keys = draft.deploy.section("placement");
@@ -23,7 +26,14 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
     }
     let named = rules.iter().find(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
     let named = named.and_then(|rule| rule["values"][0].as_str());
-    match (draft.tie, named, draft.context.node) {
+    let stored = draft.context.existing.iter().filter(|stored| stored.label(SERVICE) == Some(draft.name));
+    let mut templates = stored.map(|stored| &stored.0["spec"]["template"]);
+    let before = templates.find_map(|template| template["metadata"]["annotations"][PINNED].as_str());
+    if let Some(node) = named.or(before).or(draft.context.node).filter(|_| draft.tie.is_some() && !is_global)
+    {
+        pod.set_annotation(PINNED, node);
+    }
+    match (draft.tie, named, before.or(draft.context.node)) {
         (None, ..) => {}
         (Some(why), Some(node), _) => draft.warn(&format!("it has {why}, which refers to node {node}")),
         (Some(why), None, _) if is_global => {
@@ -31,6 +41,11 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
         }
         (Some(why), None, Some(node)) => {
             draft.warn(&format!("pinned to node {node}, because it has {why}: it does not fail over"));
+            if draft.context.node != Some(node) {
+                draft.warn(&format!(
+                    "it keeps using the files of node {node}. To move it, copy them and add the constraint 'node.hostname == NAME'"
+                ));
+            }
             rules.push(json!({"key": HOSTNAME, "operator": "In", "values": [node]}));
         }
         (Some(why), None, None) => {
@@ -40,14 +55,10 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
         }
     }
     let (spec, selector) = (&mut pod.0["spec"], json!({"matchLabels": draft.labels()}));
-    let required = "requiredDuringSchedulingIgnoredDuringExecution";
-    if !rules.is_empty() {
-        spec["affinity"]["nodeAffinity"][required] =
-            json!({"nodeSelectorTerms": [{"matchExpressions": rules}]});
-    }
+    require(spec, rules);
     if keys.peek("max_replicas_per_node") == 1 {
         keys.take("max_replicas_per_node");
-        spec["affinity"]["podAntiAffinity"][required] =
+        spec["affinity"]["podAntiAffinity"][REQUIRED] =
             json!([{"labelSelector": selector, "topologyKey": HOSTNAME}]);
     }
     let spreads = keys.items("preferences").into_iter().map(|mut preference| {
@@ -59,6 +70,21 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
         spec["topologySpreadConstraints"] = json!(spreads);
     }
     Ok(())
+}
+
+/// Restricts a pod to the nodes that match all of these rules.
+pub(super) fn require(spec: &mut Value, rules: Vec<Value>) {
+    if !rules.is_empty() {
+        spec["affinity"]["nodeAffinity"][REQUIRED] =
+            json!({"nodeSelectorTerms": [{"matchExpressions": rules}]});
+    }
+}
+
+/// The rules that [`require`] has given a workload.
+pub(super) fn rules(workload: &Object) -> &[Value] {
+    workload.list(&format!(
+        "/spec/template/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms/0/matchExpressions"
+    ))
 }
 
 fn constraint(text: &str) -> Result<Value, String> {

@@ -12,6 +12,7 @@ use super::keys::Keys;
 use super::{Draft, IMAGE_DIGEST, plain};
 use crate::create;
 
+const DOCKER_SOCKETS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
 /// The keys whose value has the same form in the request.
 const CONFIG: [(&str, &str); 9] = [
     ("command", "Cmd"),
@@ -65,6 +66,10 @@ pub(super) fn pod(
     refuse_sharing(&draft.keys)?;
     if draft.keys.peek("network_mode") == "host" && draft.keys.text("hostname").is_some() {
         draft.keys.ignored("hostname", "on the host's network, a service has the name of its node");
+    }
+    if draft.keys.peek("hostname").as_str().is_some_and(|name| name.contains("{{")) {
+        draft.keys.take("hostname");
+        draft.keys.ignored("hostname", "Swarm's templates are not supported");
     }
     let mut request = config(&mut draft.keys)?;
     let mut host = host_config(&mut draft.keys)?;
@@ -231,6 +236,12 @@ fn volumes(draft: &mut Draft<'_>, pod: &mut Object) {
             ));
         } else if volume.get("hostPath").is_some() {
             draft.tie = Some("a bind mount or a device");
+            if DOCKER_SOCKETS.iter().any(|path| volume["hostPath"]["path"] == *path) {
+                volume["hostPath"] = json!({"path": "/run/skein/docker.sock", "type": "Socket"});
+                draft.warn(
+                    "Docker's socket shows the containers of its node, but no services of stacks: to route to these, use an Ingress or static routes",
+                );
+            }
         }
     }
 }

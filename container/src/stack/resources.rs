@@ -88,7 +88,7 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
         ranges.map(|mut one| json!({"Subnet": one.take("subnet"), "Gateway": one.take("gateway")})).collect();
     let request = json!({
         "Name": name, "Driver": keys.take("driver"), "Internal": keys.take("internal"), "Labels": keys.take("labels"),
-        "IPAM": {"Config": ranges},
+        "IPAM": {"Config": ranges}, "Options": keys.peek("driver_opts"),
     });
     crate::network::create(request).map(|(network, _)| network)
 }

@@ -78,6 +78,15 @@ fn every_key_that_is_not_honoured_is_named() {
 }
 
 #[test]
+fn dockers_socket_is_skeins_and_a_hostname_template_is_ignored_with_warnings() {
+    let socket = json!({"type": "bind", "source": "/var/run/docker.sock", "target": "/socket"});
+    let stack = stack(json!({"volumes": [socket], "hostname": "{{.Node.Hostname}}"}));
+    assert_eq!(template(&stack).text("/spec/volumes/0/hostPath/path"), "/run/skein/docker.sock");
+    let warnings = stack.warnings.concat();
+    assert!(warnings.contains("no services of stacks") && warnings.contains("templates"), "{warnings}");
+}
+
+#[test]
 fn what_would_mean_something_else_is_refused() {
     let volume = json!([{"type": "volume", "source": "data", "target": "/a"}]);
     for (service, words) in [
@@ -115,6 +124,56 @@ fn a_bind_mount_pins_its_service() {
     );
     assert!(template(&stack).0["spec"]["affinity"].to_string().contains("host1"));
     assert!(on(None, project(service)).unwrap_err().contains("this machine is not a node"));
+}
+
+/// Translates on `node`, as a later deploy does.
+fn again(node: &str, project: &Value, existing: &[Object]) -> Result<Stack, String> {
+    translate(
+        project.clone(),
+        &Context { name: "s", node: Some(node), image: &|_| None, read: &|_| Ok(vec![]), existing },
+    )
+}
+
+#[test]
+fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay_together() {
+    let mount =
+        |kind: &str, source: &str| json!({"type": kind, "source": source, "target": format!("/{source}")});
+    let service = |volumes: &[Value]| json!({"image": "app", "volumes": volumes});
+    let mut project = json!({"volumes": {"one": {}, "two": {}, "own": {}}, "services": {
+        "a": service(&[mount("volume", "one")]), "b": service(&[mount("volume", "two")]),
+        "backup": service(&[mount("volume", "one"), mount("volume", "two"), mount("bind", "/files")]),
+        "other": service(&[mount("volume", "own")]),
+    }});
+    let shape = |stack: &Stack| {
+        let each = stack.services.iter().map(|one| {
+            let nodes: Value =
+                placement::rules(&one.workload).iter().map(|rule| rule["values"][0].clone()).collect();
+            json!([nodes, crate::inspect::claims(&one.workload.0).count()])
+        });
+        each.collect::<Value>()
+    };
+    let on = |node: &str| json!([[[node], 2], [[node], 2], [[node], 2], [[], 1]]);
+    let first = again("host1", &project, &[]).unwrap();
+    assert_eq!(shape(&first), on("host1"));
+    let mut existing: Vec<Object> = first.objects().cloned().collect();
+    let second = again("host2", &project, &existing).unwrap();
+    assert_eq!(Vec::from_iter(second.objects()), Vec::from_iter(first.objects()));
+    assert!(second.warnings.concat().contains("keeps using the files of node host1"));
+
+    project["services"]["backup"]["deploy"] =
+        json!({"placement": {"constraints": ["node.hostname == host2"]}});
+    assert_eq!(shape(&again("host1", &project, &existing).unwrap()), on("host2"));
+    let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["host1"]});
+    let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}});
+    existing[0].0["spec"]["volumeName"] = json!("pv");
+    existing.push(Object(
+        json!({"kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": {"nodeAffinity": affinity}}),
+    ));
+    let error = again("host1", &project, &existing).unwrap_err();
+    assert!(
+        error.contains(r#"service backup is on node "host2" and volume s_one on node "host1""#),
+        "{error}"
+    );
 }
 
 #[test]

@@ -117,6 +117,12 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
     wrong = project.clone();
     wrong["services"]["setup"]["command"] = json!(["sh", "-c", "exit 1"]);
     refused(world, &wrong, "service setup did not complete: it failed");
+    wrong = project.clone();
+    wrong["services"]["client"]["command"] = json!(["sh", "-c", "sleep 1; exit 7"]);
+    write(world, &wrong);
+    let text = sh(world, 0, &format!("! {}", DEPLOY.replace("40", "9")));
+    assert!(text.contains("Waiting for client to"), "{text}");
+    world.until("the exit code is shown", || sh(world, 0, "skein stack ps shop").contains("exit code 7"));
     changes(world, &project);
 
     let nodes = || {

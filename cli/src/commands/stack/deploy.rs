@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::Object;
-use api::typed::{ConfigMap, Network, PersistentVolumeClaim, Secret, Service};
+use api::typed::{ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use clap::Args;
 use container::stack::{self, Condition, Context, STACK, Stack, find};
 use hyper::Method;
@@ -149,8 +149,8 @@ impl Deploy {
                 deployed.apply(object).await?;
             }
         }
-        for service in stack.services.iter().filter(|_| self.wait || self.detach == Some(false)) {
-            deployed.until(service, Condition::Healthy, timeout).await?;
+        if self.wait || self.detach == Some(false) {
+            deployed.until_stable(&stack.services, timeout).await?;
         }
         Ok(())
     }
@@ -187,15 +187,16 @@ fn loses_a_port(stack: &Stack, stored: &Object) -> bool {
 }
 
 impl Deployed<'_> {
-    /// The existing objects of the kinds that the project has.
+    /// The stack's workloads, and the existing objects of the other kinds that the project has.
     async fn resources(self, project: &Value) -> Result<Vec<Object>, CommandError> {
         let kinds = [
             ("networks", Network::KIND),
             ("volumes", PersistentVolumeClaim::KIND),
+            ("volumes", PersistentVolume::KIND),
             ("secrets", Secret::KIND),
             ("configs", ConfigMap::KIND),
         ];
-        let mut all = Vec::new();
+        let mut all = self.own(&WORKLOADS).await?;
         for (_, kind) in kinds.into_iter().filter(|(key, _)| project.get(key).is_some()) {
             all.extend(
                 if_allowed(list(self.client, &[kind], self.namespace, None).await)?.unwrap_or_default(),

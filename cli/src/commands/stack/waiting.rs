@@ -12,6 +12,8 @@ use crate::commands::rollout::progress::{self, Progress};
 use crate::commands::{CommandError, pods, resources};
 
 const INTERVAL: Duration = Duration::from_millis(200);
+/// How long the containers must keep running before a stack counts as ready, as in Swarm.
+const STABLE: Duration = Duration::from_secs(5);
 /// How long pods may take to leave a network, besides their grace period.
 const LEAVING_SECONDS: u64 = 10;
 
@@ -71,6 +73,36 @@ impl Deployed<'_> {
         outcome.map_err(|why| {
             CommandError::Incomplete(format!("service {} did not {goal}: {why}", service.name))
         })
+    }
+
+    /// Waits until all services are ready and none has restarted for a while.
+    pub async fn until_stable(self, services: &[Service], timeout: Duration) -> Result<(), CommandError> {
+        let runs = async || {
+            let mut pods = self.own(&[Pod::KIND]).await?;
+            pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
+            Ok::<_, CommandError>(pods)
+        };
+        let run = |pod: &Object| {
+            (pod.uid().to_string(), pod.0["status"]["containerStatuses"][0]["state"].get("running").cloned())
+        };
+        let mut unstable = String::new();
+        for _ in 0..=timeout.as_secs() / STABLE.as_secs() {
+            for service in services {
+                self.until(service, Condition::Healthy, timeout).await?;
+            }
+            let before: Vec<_> = runs().await?.iter().map(run).collect();
+            tokio::time::sleep(STABLE).await;
+            let mut after = runs().await?.into_iter();
+            let Some(pod) = after.find(|pod| run(pod).1.is_none() || !before.contains(&run(pod))) else {
+                return Ok(());
+            };
+            unstable = pod.label(SERVICE).unwrap_or("").into();
+            eprintln!("Waiting for {unstable} to keep running");
+        }
+        Err(CommandError::Incomplete(format!(
+            "service {unstable} does not keep running: see 'skein stack ps {}'",
+            self.name
+        )))
     }
 
     /// Gives up on pods that outlast their grace period, such as those of a dead node.

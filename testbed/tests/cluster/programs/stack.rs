@@ -1,4 +1,6 @@
-//! The example stack, read by the real Compose.
+//! Stacks, read by the real Compose.
+
+use testbed::Kind;
 
 use super::{copy, curl};
 use crate::services::sh;
@@ -27,4 +29,31 @@ fn the_example_stack_runs_and_its_manifests_are_current() {
     });
     let again = deploy("");
     assert!(again.lines().all(|line| line.ends_with(" unchanged")), "{again}");
+}
+
+#[test]
+fn global_services_host_ports_fixed_addresses_and_secrets_survive_a_node() {
+    let world = &World::of(3, "stack-keys");
+    copy(world, "../compose/bin/docker-compose", 0);
+    sh(world, 0, "mkdir /srv/keys");
+    std::fs::write(world.host(0).srv_path().join("keys/compose.yaml"), include_str!("stack.yaml")).unwrap();
+    let deploy = "cd /srv/keys; LICENCE=built PATH=/srv:$PATH skein stack deploy --wait keys 2>&1";
+    let text = sh(world, 0, &format!("{deploy} || true"));
+    assert!(text.contains("skein create secret generic password"), "{text}");
+    sh(world, 0, "skein create secret generic password --from-literal=any=external");
+    sh(world, 0, deploy);
+
+    for number in 1..=3 {
+        world.until("each node's port leads to its own replica", || {
+            let pod = curl(world, &[&format!("10.77.0.1{number}:9100")]);
+            !pod.is_empty() && world.get(0, "pod", pod.trim())["spec"]["nodeName"] == format!("host{number}")
+        });
+    }
+    let fetch =
+        "skein run --rm --network keys_default small:1 busybox timeout 2 wget -qO- 172.30.0.5 || true";
+    assert_eq!(sh(world, 0, fetch), "builtexternal");
+    let pods = sh(world, 0, "skein stack ps keys");
+    let row = pods.lines().find(|line| line.starts_with("fixed")).unwrap();
+    world.bed.hosts().iter().find(|host| row.contains(host.name())).unwrap().kill(Kind::Silent).unwrap();
+    world.until("the address has moved", || sh(world, 0, fetch) == "builtexternal");
 }

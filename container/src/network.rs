@@ -12,6 +12,10 @@ use serde_json::{Map, Value, json};
 use crate::create::leftovers::is_set;
 use crate::labels;
 
+/// The annotation with the warnings about a network's creation. Compose hides those, so each new container repeats them.
+pub const WARNINGS: &str = "skein.dev/warnings";
+const BRIDGE: &str = "com.docker.network.bridge.";
+
 /// The network with this name, or else the one whose ID starts with it.
 pub fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, String> {
     let name = if word == "bridge" { DEFAULT } else { word };
@@ -24,6 +28,7 @@ pub fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, String> {
 
 /// Translates Docker's create request into a Network. Also returns warnings about the fields that have no effect.
 pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
+    refuse_restrictions(&request["Options"])?;
     let mut take = |pointer: &str| request.pointer_mut(pointer).map(Value::take).filter(is_set);
     let name = take("/Name").ok_or("the request names no network")?;
     if let Some(driver) = take("/Driver").filter(|driver| driver != "bridge" && driver != "overlay") {
@@ -73,6 +78,23 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
             .map(|flag| format!("{flag} is not supported and has no effect"))
             .collect(),
     ))
+}
+
+/// Fails for an option that restricts access, because ignoring it would expose containers.
+fn refuse_restrictions(options: &Value) -> Result<(), String> {
+    let all = [
+        ("host_binding_ipv4", "0.0.0.0", "put the address in each published port"),
+        ("enable_icc", "true", "put the containers in separate networks"),
+        ("enable_ip_masquerade", "true", "make the network internal"),
+    ];
+    for (name, usual, remedy) in all {
+        if options[format!("{BRIDGE}{name}")].as_str().is_some_and(|value| value != usual && value != "1") {
+            return Err(format!(
+                "the network option {BRIDGE}{name} is not supported: remove it, and {remedy}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// A network and those of `pods` that have an address in it.
@@ -169,9 +191,13 @@ mod tests {
         );
         assert_eq!(warnings, ["--ip-range is not supported and has no effect"]);
         assert_eq!(inspect(&network, &[])["Labels"], json!({"path": "/a b"}));
-        for wrong in
-            [json!({"Name": "n", "Driver": "macvlan"}), json!({"Name": "n", "EnableIPv6": true}), json!([])]
-        {
+        let isolated = json!({"Name": "n", "Options": {"com.docker.network.bridge.enable_icc": "false"}});
+        for wrong in [
+            json!({"Name": "n", "Driver": "macvlan"}),
+            json!({"Name": "n", "EnableIPv6": true}),
+            isolated,
+            json!([]),
+        ] {
             assert!(create(wrong).is_err());
         }
     }

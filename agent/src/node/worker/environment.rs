@@ -8,6 +8,7 @@ use api::quantity::Quantity;
 use api::typed::{
     Container, EnvVarSource, Map, ObjectFieldSelector, Pod, Protocol, ResourceFieldSelector, Service,
 };
+use api::{Object, containers};
 
 use super::fields::non_empty;
 use super::references::{self, DataKind, Reference};
@@ -25,8 +26,10 @@ pub fn environment(
     if Pod::of(pod).spec().enable_service_links() != Some(false) {
         services = (context.services)(pod.namespace());
     }
-    // Every pod gets the variables of the cluster's API.
-    if !services.iter().any(|service| service.name() == "kubernetes") {
+    // Programs take the variables of the cluster's API to mean that they run in Kubernetes and have a token.
+    let is_docker_style =
+        containers::is(pod, containers::CONTAINER) || pod.label(container::stack::STACK).is_some();
+    if !is_docker_style && !services.iter().any(|service| service.name() == "kubernetes") {
         let api = (context.services)("default").into_iter().find(|service| service.name() == "kubernetes");
         services.extend(api);
     }
@@ -332,6 +335,9 @@ mod tests {
         let variables = environment(&pod, Container::new(&json!({})), &context).unwrap();
         assert!(variables.contains(&("KUBERNETES_SERVICE_HOST".into(), "10.43.1.2".into())));
         assert!(variables.iter().all(|(name, _)| name.starts_with("KUBERNETES_")), "{variables:?}");
+        let mut docker_style = pod.clone();
+        docker_style.set_annotation(containers::CONTAINER, "true");
+        assert_eq!(environment(&docker_style, Container::new(&json!({})), &context).unwrap(), []);
         let headless =
             Object(json!({"metadata": {"name": "a"}, "spec": {"clusterIP": "None", "ports": [{"port": 1}]}}));
         assert_eq!(service_variables(&headless), []);

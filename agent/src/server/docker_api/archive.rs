@@ -79,7 +79,9 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
 }
 
 pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>) -> Outcome {
-    let action = FileAction::Write { keeps_owners: !call.is_set("copyUIDGID"), allows_tmpfs: true };
+    // As in Docker, a container without a user keeps the archive's owners. Compose relies on it for a secret's `uid`.
+    let keeps_owners = !call.is_set("copyUIDGID") || api::containers::user(pod).is_none();
+    let action = FileAction::Write { keeps_owners, allows_tmpfs: true };
     let (Session { input, mut output }, _) = begin(call, pod, &path(call)?, action).await?;
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {

@@ -11,7 +11,7 @@ use container::{filters, labels};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, NAMESPACE, Outcome, empty, images, invalid, ok, target, volumes};
+use super::{Call, Failure, NAMESPACE, Outcome, empty, images, invalid, networks, ok, target, volumes};
 use crate::clock;
 use crate::node::images::find;
 use crate::objects::container_requests::{Action, signal, submit};
@@ -73,7 +73,9 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         remove(call, pod, true, true).await?;
         return Err(Failure(500, why));
     }
-    let warnings = [written.warnings.clone(), std::mem::take(&mut call.caller.notes().warnings)].concat();
+    let of_networks = networks::warnings(&call.server.cluster.store.view(), pod);
+    let warnings =
+        [written.warnings.clone(), of_networks, std::mem::take(&mut call.caller.notes().warnings)].concat();
     Ok(http::json(201, &json!({"Id": containers::id(&pod.0), "Warnings": warnings})))
 }
 

@@ -1,6 +1,7 @@
 //! Docker's networks. They span the cluster, and the default one is called `bridge`.
 
 use api::Object;
+use api::containers::sandbox::Sandbox;
 use api::errors::ApiError;
 use api::typed::{Network, Pod};
 use container::{engine, filters, labels, network};
@@ -25,6 +26,17 @@ fn described(network: &Object, pods: &[Object]) -> Value {
     shown
 }
 
+/// The warnings about the networks of a new container.
+pub(super) fn warnings(view: &View, pod: &Object) -> Vec<String> {
+    let own = Sandbox::of(pod).unwrap_or_default().endpoints(pod, api::network::DEFAULT);
+    let used =
+        all(view, Network::KIND).into_iter().filter(|one| own.iter().any(|own| own.network == one.name()));
+    used.filter_map(|one| {
+        Some(format!("network {}: {}", one.name(), api::containers::said(&one, network::WARNINGS)?))
+    })
+    .collect()
+}
+
 pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Request<Incoming>) -> Outcome {
     let (view, objects) = (call.view().await?, call.objects(Network::KIND));
     let networks = all(&view, Network::KIND);
@@ -35,7 +47,10 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
         ("GET", []) => list(call, &networks),
         ("GET", [word]) => ok(&described(find(word)?, &all(&view, Pod::KIND))),
         ("POST", ["create"]) => {
-            let (network, warnings) = network::create(body(request).await?).map_err(invalid)?;
+            let (mut network, warnings) = network::create(body(request).await?).map_err(invalid)?;
+            if !warnings.is_empty() {
+                network.set_annotation(network::WARNINGS, &warnings.join("; "));
+            }
             let created =
                 objects.create(Network::KIND, "", network.0.into(), WriteOptions::default()).await?;
             Ok(http::json(

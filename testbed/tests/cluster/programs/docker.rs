@@ -60,6 +60,43 @@ fn dockers_cli_runs_its_everyday_commands() {
 }
 
 #[test]
+fn dockers_cli_logs_in_pushes_and_pulls() {
+    let world = &cluster("docker-registry", &[]);
+    let (_server, registry) = crate::images::registry(world, 5003, true);
+    let image = format!("{registry}/team/app:1");
+    let login =
+        |password: &str| format!("echo {password} | docker login -u user --password-stdin {registry}");
+    let refused = |script: &str, words: &str| {
+        let (is_ok, text) = attempt(world, script);
+        assert!(!is_ok && text.contains(words), "{script}: {text}");
+    };
+    write(world, "Dockerfile", "FROM small:1\nRUN echo pushed > /file\n");
+    run(world, &format!("docker build -qt {image} ."));
+    refused(&format!("docker push {image}"), "login");
+    refused(&login("wrong"), "rejected the username and password");
+    assert!(run(world, &login("secret")).contains("Login Succeeded"));
+    assert!(run(world, &format!("docker push {image}")).contains("digest: sha256:"));
+    let text =
+        run(world, &format!("docker rmi {image}; docker pull {image}; docker run --rm {image} cat /file"));
+    assert!(text.contains("Downloaded newer image") && text.ends_with("pushed\n"), "{text}");
+    refused(&format!("docker pull {image}9"), "has no team/app:19");
+    run(world, &format!("docker rmi {image}; docker logout {registry}"));
+    refused(&format!("docker run {image}"), "login");
+
+    // This port is the built-in registry's. The testbed blocks every registry that has no such file.
+    let folder = "/etc/skein/certs.d/localhost:5000";
+    run(world, &format!(r#"mkdir {folder}; echo 'server = "http://localhost:5000"' > {folder}/hosts.toml"#));
+    let own = "localhost:5000/team/own:1";
+    let text = run(
+        world,
+        &format!(
+            "docker tag small:1 {own}; docker push {own}; docker pull {own}; docker run --rm {own} echo ran"
+        ),
+    );
+    assert!(text.ends_with("ran\n"), "{text}");
+}
+
+#[test]
 fn compose_runs_a_project_through_a_change_and_a_reboot() {
     let world = &cluster("compose", &["../compose/bin/docker-compose"]);
     write(world, "compose.yaml", include_str!("compose.yaml"));

@@ -76,7 +76,7 @@ YAML
     quietly 1 'skein exec first -- sh -c "mkdir /v/part; echo one >/v/part/file"'
     says "nfs: a file from the other node" one 1 'skein exec second cat /v/part/file'
     says "nfs: mount options" "nosuid nodev noexec vers=4.1 hard" 1 \
-        'skein exec first grep " /v " /proc/mounts | grep -oE "nosuid|nodev|noexec|vers=[0-9.]+|hard" | xargs'
+        'skein exec first -- grep " /v " /proc/mounts | grep -oE "nosuid|nodev|noexec|vers=[0-9.]+|hard" | xargs'
 
     nfs_pod named host2 'nfs: {server: nas, path: /srv/share, readOnly: true}' '' 'subPath: part'
     says "nfs: a server's name, subPath and readOnly" "one Read-only file system" 1 \
@@ -108,6 +108,7 @@ nfs_outage() {
     local writing='exec >>/v/$HOSTNAME; while :; do echo line; sleep 1; done'
     nfs_pod writer host1 "$CLAIM" "$writing"
     nfs_pod left host2 "nfs: {server: nas, path: /srv/share}" "$writing"
+    quietly 1 "skein run -d --name copy --node host1 --mount src=copy,dst=/v,volume-opt=type=nfs,volume-opt=device=$(address 3):/srv/docker busybox:1 sleep 1000000"
     started writer 60; started left 60
     before=$(process 1 first)
     on 3 sync
@@ -118,13 +119,13 @@ nfs_outage() {
     started plain 60
     ok "nfs: another pod starts while the server is down"
     waits_with "a new pod while the server is down" late 'cannot mount the NFS export'
-    expect "nfs: cp while the server is down" "$(on 1 'skein cp first:/v/part/file - 2>&1' | grep -o 'did not answer')" "did not answer"
+    expect "nfs: cp while the server is down" "$(on 1 'skein cp copy:/v/index.html - 2>&1' | grep -o 'did not answer')" "did not answer"
 
     quietly 1 "timeout $((20 * PATIENCE)) systemctl restart skein"
     says "nfs: the restarted agent" here 1 'skein exec plain cat /www/index.html'
     expect "nfs: the adopted container" "$(process 1 first)" "$before"
-    on 1 'skein delete pod --wait=false plain writer second' >/dev/null
-    says "nfs: pods after deleting three while the server is down" "first late left" 1 'skein get pods -o name | cut -d/ -f2 | xargs'
+    on 1 'skein delete pod --wait=false plain writer second copy' >/dev/null
+    says "nfs: pods after deleting four while the server is down" "first late left" 1 'skein get pods -o name | cut -d/ -f2 | xargs'
     expect "nfs: mounts on host2" "$(nfs_mounts 2)" 1
     quietly 2 "systemctl stop skein && timeout $((60 * PATIENCE)) skein node reset --yes"
     expect "nfs: mounts and directories after a reset while the server is down" "$(nfs_mounts 2) $(on 2 'ls /run | grep -c ^skein' || true)" "0 0"

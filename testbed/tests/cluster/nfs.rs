@@ -20,6 +20,8 @@ fn says(world: &World, line: &str, words: &str) {
 
 fn sleeper(name: &str, source: Option<(&str, Value)>) -> Value {
     let mut pod = pod(name, "trap exit TERM; sleep 1000 & wait", "Always");
+    // With a grace period, the object stays until the node has cleaned up.
+    pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
     if let Some((kind, source)) = source {
         pod["spec"]["volumes"] = json!([{"name": "v", kind: source}]);
         pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);

@@ -37,7 +37,6 @@ use crate::store::Subscription;
 use record::object;
 pub use source::serve;
 use target::Target;
-pub use tree::Progress;
 
 /// How often a move in progress is checked, and the pause before a failed step is repeated.
 const TICK: Duration = Duration::from_millis(500);
@@ -49,10 +48,8 @@ const ATTEMPTS: usize = 5;
 /// A directory to fill with the data of an origin.
 pub struct Filling {
     pub origin: Value,
-    pub namespace: String,
     pub claim: String,
     pub directory: PathBuf,
-    pub progress: Arc<Progress>,
 }
 
 /// Fills an empty directory. It must stop writing when its future is dropped.

@@ -111,7 +111,7 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
     let url = format!("rsync://{}/", host.address());
     cluster.wait("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
     let began = clock::now();
-    shell(cluster, to, &format!("rsync -aHAXS --numeric-ids {url}data/ {COPY}; sync -f {COPY}"))?;
+    shell(cluster, to, &format!("rsync -aHAX --numeric-ids {url}data/ {COPY}; sync -f {COPY}"))?;
     let seconds = began.elapsed().as_secs_f64();
     shell(cluster, to, &format!("rm -r {COPY}; sync -f /var/lib/skein"))?;
     Ok(seconds)

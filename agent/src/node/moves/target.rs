@@ -157,10 +157,8 @@ impl Target {
         for MovedVolume { claim, to_path, .. } in &record.volumes {
             let filling = Filling {
                 origin: record.origin.clone().unwrap_or_default(),
-                namespace: record.namespace.clone(),
                 claim: claim.clone(),
                 directory: to_path.into(),
-                progress: self.progress.clone(),
             };
             fill(filling).await.map_err(CopyError::Failed)?;
         }

@@ -109,6 +109,7 @@ fn describe(status: &MoveStatus) -> String {
         (MovePhase::Stopping, _) => "Stopping the pods".into(),
         (_, None) => format!("Waiting for {}", status.record.to),
         (_, Some(progress)) if !progress.waiting.is_empty() => format!("Waiting: {}", progress.waiting),
+        (MovePhase::Copying, _) if status.record.origin.is_some() => "Restoring".into(),
         (MovePhase::Copying, Some(progress)) if progress.passes == 0 => {
             let (bytes, all) = (size(progress.bytes), size(progress.total_bytes.max(progress.bytes)));
             let files = progress.total_files.max(progress.files);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use api::Object;
 use api::skein_v1::{BackupVolume, MoveRequest, RestoringVolume, VolumeCopy, VolumeRestore, VolumeRestoring};
-use api::typed::{Node, PersistentVolume, PersistentVolumeClaim};
+use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
 use control::directory::{DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
 use control::health::{Health, nodes_with_health};
 use images::files;
@@ -163,8 +163,11 @@ fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, 
         )));
     };
     let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
-    let class = selection::get(view, api::typed::StorageClass::KIND, "", class);
-    let of_class = class.as_ref().and_then(|class| class.0["parameters"]["path"].as_str());
+    let class = selection::get(view, StorageClass::KIND, "", class);
+    let of_class = class.as_ref().and_then(|class| {
+        let paths = ["path", "nodePath"].map(|key| StorageClass::of(class).parameters().get(key));
+        paths.into_iter().flatten().find(|path| path.starts_with('/'))
+    });
     Ok((name.into(), of_class.unwrap_or(default).into()))
 }
 

@@ -81,7 +81,7 @@ fn wishes(view: &View) -> BTreeMap<String, Wishes> {
 
 fn is_excluded(claim: &Object) -> bool {
     claim.annotation("skein.dev/backup") == Some("false")
-        || claim.0["metadata"]["labels"]["velero.io/exclude-from-backup"] == "true"
+        || claim.label("velero.io/exclude-from-backup") == Some("true")
 }
 
 pub fn select(view: &View) -> Selection {

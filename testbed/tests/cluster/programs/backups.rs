@@ -101,6 +101,35 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     assert_eq!(sh(&world, 0, "skein backup ls").lines().count(), 3, "the old cluster's backup is kept");
 }
 
+#[test]
+fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attributes() {
+    let world = World::of(2, "current-restic");
+    (0..2).for_each(|index| use_current_restic(&world, index));
+    // The leader prunes through the mesh, too.
+    sh(&world, 0, "skein run --rm --node host1 -v data:/data small:1 truncate -s 64M /data/sparse");
+    let python = |name: &str, code: &str| {
+        sh(
+            &world,
+            0,
+            &format!("cd /var/lib/skein/volumes/*_default_{name}* && python3 -c 'import os; {code}'"),
+        )
+    };
+    python("data", r#"[os.setxattr(path, "user.a", b"b") for path in (".", "sparse")]"#);
+    sh(
+        &world,
+        1,
+        "echo p | skein backup configure --repository /srv/r --password-file - --every off --keep 1",
+    );
+    for _ in 0..2 {
+        assert!(!expect(&world, 0, "skein backup create", 0, "is complete").contains("arning"));
+    }
+    assert_eq!(sh(&world, 0, "skein backup ls").lines().count(), 2);
+    sh(&world, 0, "skein volume restore copy --from data");
+    let found = r#"s = os.stat("sparse"); print(s.st_size, s.st_blocks < 100, *[os.getxattr(path, "user.a") for path in (".", "sparse")])"#;
+    assert_eq!(python("copy", found), "67108864 True b'b' b'b'\n");
+    sh(&world, 1, "restic -r /srv/r --password-command 'echo p' --no-cache check --read-data");
+}
+
 /// The peak memory of a process in MiB.
 fn peak(world: &World, index: usize, process: &str) -> u64 {
     let script =

@@ -20,6 +20,7 @@ mod sys;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use api::errors::ApiError;
 use api::skein_v1::{
@@ -167,12 +168,22 @@ pub(crate) struct Backups {
     /// Held while this node saves something. The job of a former leader may still be ending.
     saving: tokio::sync::Mutex<()>,
     jobs: jobs::Queue,
+    /// Whether this node has lost another one during a job, and has not recorded that in the history yet.
+    has_abandoned: AtomicBool,
 }
 
 impl Backups {
     pub fn new(images: Arc<Images>, runtime: Arc<Runtime>, jobs: jobs::Queue) -> Backups {
         let (cluster, objects) = (images.cluster.clone(), images.objects.clone());
-        Backups { cluster, objects, images, runtime, saving: Default::default(), jobs }
+        Backups {
+            cluster,
+            objects,
+            images,
+            runtime,
+            saving: Default::default(),
+            jobs,
+            has_abandoned: false.into(),
+        }
     }
 
     async fn view(&self) -> Result<View, BackupError> {

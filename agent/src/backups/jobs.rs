@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::Object;
@@ -28,6 +29,7 @@ use super::settings::Settings;
 use super::{BackupError, Backups, catalog, from_json, on_disk};
 use crate::clock;
 use crate::events::Report;
+use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
 use crate::node::worker::probing;
 use crate::store::decode_object;
@@ -126,10 +128,20 @@ impl Backups {
             self.respond(job.clone()).await
         } else {
             let request = Request::Backup(json!(job).to_string().into_bytes());
-            tokio::select! {
-                response = self.cluster.mesh.request_bulk(id, request) => response.map_err(|_| unreachable())?,
-                () = lost(self.cluster.suspects.clone(), id) => return Err(unreachable()),
+            let mut is_sent = false;
+            let exchange = async {
+                let (_send, mut receive) = self.cluster.mesh.open(id, Class::Bulk, &request).await.ok()?;
+                is_sent = true;
+                wire::read_frame::<Response>(&mut receive).await.ok()
+            };
+            let response = tokio::select! {
+                response = exchange => response,
+                () = lost(self.cluster.suspects.clone(), id) => None,
+            };
+            if response.is_none() && is_sent && matches!(job, Job::Volumes { .. } | Job::Blobs { .. }) {
+                self.has_abandoned.store(true, Ordering::Relaxed);
             }
+            response.ok_or_else(unreachable)?
         };
         match response {
             Response::Usage(bytes) => from_json(&bytes),

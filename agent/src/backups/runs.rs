@@ -4,6 +4,7 @@
 //! A backup ends with its leader's term. The next leader records it as failed, and removes its leftovers with the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use api::skein_v1::{BackupContents, BackupResult, BackupRun, VolumeCopy};
@@ -55,7 +56,7 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
         let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
-            record(backups, epoch, &view, history.after(ended(id, started, Err(why)))).await;
+            record(backups, epoch, &view, history.after(ended(id, started, Err(why)), true)).await;
         } else if let Some(id) = settings::stored(&view, REQUEST).or_else(due) {
             let running = History { running: Some((id.clone(), now)), ..history.clone() };
             let is_started = record(backups, epoch, &view, running).await;
@@ -97,10 +98,13 @@ async fn finish(backups: &Backups, epoch: Epoch, run: BackupRun) {
         BackupResult::Complete => info!(id = run.id, warnings = ?run.warnings, "backup complete"),
         result => warn!(id = run.id, problems = ?run.problems, "backup {}", result.as_str()),
     }
+    let has_abandoned = backups.has_abandoned.swap(false, Ordering::Relaxed);
     loop {
         let view = backups.cluster.store.view();
         let history = History::of(&view);
-        if history.running.is_none() || record(backups, epoch, &view, history.after(run.clone())).await {
+        if history.running.is_none()
+            || record(backups, epoch, &view, history.after(run.clone(), has_abandoned)).await
+        {
             return;
         }
     }
@@ -288,9 +292,11 @@ async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(),
     let (snapshots, view) = (restic.snapshots().await?, backups.view().await?);
     let Some(in_use) = super::in_use(&view) else { return Ok(()) };
     let (cluster, keep) = (backups.cluster.identity.cluster.as_str(), Settings::of(&view)?.schedule.keep);
+    let may_prune = History::of(&view).may_prune(clock::wall().as_second())
+        && !backups.has_abandoned.load(Ordering::Relaxed);
     drop(view);
     // A node that was lost during this backup has left its lock.
     restic.unlock().await?;
     super::forget(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use)).await?;
-    restic.prune().await
+    if may_prune { restic.prune().await } else { Ok(()) }
 }

@@ -24,6 +24,8 @@ pub const DEFAULT_SCHEDULE: Schedule = Schedule { every_s: 86_400, keep: 7 };
 const RETRY_S: i64 = 600;
 /// A backup may be late by half its interval, or by this much, before it is overdue.
 const GRACE_S: i64 = 600;
+/// How long a restic is presumed to write after contact with its node was lost. restic allows the same for a lock.
+const ABANDONED_S: i64 = 1_800;
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -45,6 +47,8 @@ pub struct History {
     pub running: Option<(String, Timestamp)>,
     pub last: Option<BackupRun>,
     pub last_success: Option<Timestamp>,
+    /// When a node or the leader was last lost during a backup.
+    pub abandoned: Option<Timestamp>,
 }
 
 pub fn stored<T: DeserializeOwned>(view: &View, key: &str) -> Option<T> {
@@ -141,10 +145,17 @@ impl History {
         stored(view, HISTORY).unwrap_or_default()
     }
 
+    /// A restic that was abandoned may still be writing without its lock. Pruning would delete the data that
+    /// it is about to index, and later backups would refer to that data.
+    pub fn may_prune(&self, now: i64) -> bool {
+        self.abandoned.is_none_or(|at| (now - at.as_second()).abs() >= ABANDONED_S)
+    }
+
     /// The history after the running backup has ended.
-    pub fn after(&self, run: BackupRun) -> History {
+    pub fn after(&self, run: BackupRun, has_abandoned: bool) -> History {
+        let abandoned = has_abandoned.then_some(run.ended).or(self.abandoned);
         let success = (run.result != BackupResult::Failed).then_some(run.started);
-        History { running: None, last_success: success.or(self.last_success), last: Some(run) }
+        History { running: None, last_success: success.or(self.last_success), last: Some(run), abandoned }
     }
 }
 
@@ -159,14 +170,10 @@ mod tests {
 
     fn run(history: &History, started: i64, result: BackupResult) -> History {
         let [started, ended] = [started, started + 50].map(|at| Timestamp::from_second(at).unwrap());
-        history.after(BackupRun {
-            id: "x".into(),
-            started,
-            ended,
-            result,
-            problems: vec![],
-            warnings: vec![],
-        })
+        history.after(
+            BackupRun { id: "x".into(), started, ended, result, problems: vec![], warnings: vec![] },
+            result == BackupResult::Partial,
+        )
     }
 
     #[test]
@@ -192,6 +199,13 @@ mod tests {
         assert!(hourly.health(&run(&good, 4_600, BackupResult::Partial), 6_401).notes[0].contains("lacks"));
         let health = hourly.health(&run(&good, 4_600, BackupResult::Failed), 6_401);
         assert!(health.notes[0].contains("failed") && health.notes[1].contains("overdue"), "{health:?}");
+    }
+
+    #[test]
+    fn nothing_is_pruned_soon_after_a_node_was_lost_during_a_backup() {
+        let lost = run(&History::default(), 1_000, BackupResult::Partial);
+        let later = run(&lost, 1_100, BackupResult::Complete);
+        assert!(History::default().may_prune(1_000) && !later.may_prune(2_849) && later.may_prune(2_850));
     }
 
     #[test]

@@ -166,6 +166,8 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let last = &status(&world, 0)["last"];
     assert!(last["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")), "{last}");
     assert_eq!((&last["warnings"], locks(&world, 0)), (&json!([]), 0), "the stale lock blocked nothing");
+    let unused = sh(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
+    assert!(!unused.contains(" 0 blobs"), "nothing is pruned while the lost node may write: {unused}");
     let kept = backups(&world, 0);
     assert_eq!((kept.len(), &kept[0]["id"], &kept[0]["result"]), (1, &last["id"], &json!("partial")));
     expect(&world, spare, "skein cluster status", 0, "lacks the current data");

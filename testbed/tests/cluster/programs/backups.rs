@@ -106,7 +106,7 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
     let world = World::of(2, "current-restic");
     (0..2).for_each(|index| use_current_restic(&world, index));
     // The leader prunes through the mesh, too.
-    sh(&world, 0, "skein run --rm --node host1 -v data:/data small:1 truncate -s 64M /data/sparse");
+    sh(&world, 0, "skein run --rm --node host1 -v data:/data small:1 touch /data/sparse");
     let python = |name: &str, code: &str| {
         sh(
             &world,
@@ -114,7 +114,10 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
             &format!("cd /var/lib/skein/volumes/*_default_{name}* && python3 -c 'import os; {code}'"),
         )
     };
-    python("data", r#"[os.setxattr(path, "user.a", b"b") for path in (".", "sparse")]"#);
+    python(
+        "data",
+        r#"os.truncate("sparse", 1 << 26); [os.setxattr(path, "user.a", b"b") for path in (".", "sparse")]"#,
+    );
     sh(
         &world,
         1,

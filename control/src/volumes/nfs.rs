@@ -2,7 +2,7 @@
 //! description, and deleting it leaves the server's files alone.
 
 use api::Object;
-use api::typed::{PersistentVolume, PersistentVolumeClaim};
+use api::typed::{Amount, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, ReclaimPolicy};
 use serde_json::json;
 
 use super::binding::{self, Binding};
@@ -15,9 +15,12 @@ use crate::template;
 pub fn provision(cx: &Context<'_>, key: &ObjectKey, claim: &Object) -> Option<Binding> {
     let options = api::nfs::options_of(&claim.0).filter(|_| cx.version >= raft_store::version::NFS)?;
     let (mut spec, asked) = (api::nfs::volume_spec(&options).ok()?, PersistentVolumeClaim::of(claim).spec());
-    spec["capacity"] = json!({"storage": asked.resources().requests().json()["storage"]});
-    spec["accessModes"] = asked.access_modes().json().clone();
-    spec["persistentVolumeReclaimPolicy"] = json!("Delete");
+    let mut fields = PersistentVolumeSpec::edit_json(&mut spec);
+    fields
+        .capacity()
+        .set_json(json!({"storage": asked.resources().requests().get("storage").map(Amount::json)}));
+    fields.access_modes().set_json(asked.access_modes().json().clone());
+    fields.persistent_volume_reclaim_policy().set(ReclaimPolicy::Delete);
     let name = format!("pvc-{}", claim.uid());
     let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: api::nfs::ANNOTATION}}, "spec": spec});
     let new = template::complete(cx, PersistentVolume::KIND, "", Object(volume));

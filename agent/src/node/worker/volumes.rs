@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::typed::{
-    ConfigMap, Container, HostPathType, KeyToPath, List, MountPropagation, Pod, Secret, StorageMedium,
-    Volume, VolumeProjection,
+    ConfigMap, Container, HostPathType, KeyToPath, List, MountPropagation, PersistentVolume,
+    PersistentVolumeSpec, Pod, Secret, StorageMedium, Volume, VolumeProjection,
 };
 use api::{Object, nfs, service_accounts};
 use base64::Engine;
@@ -99,7 +99,7 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
         };
         return Ok(MountSource::HostPath { path: host.path().into(), kind });
     }
-    if volume.json()["nfs"].is_object() {
+    if volume.nfs().exists() {
         return Ok(MountSource::Nfs { name, export: export(volume.json()).map_err(SpecError::Invalid)? });
     }
     let files = match files(volume, pod, context) {
@@ -115,21 +115,20 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
 
 /// The pod volume that stands for a PersistentVolume, if that is an NFS export. It has the extra field `mountOptions`.
 pub fn of_nfs_volume(name: &str, volume: &Object) -> Option<Value> {
-    let spec = &volume.0["spec"];
-    spec["nfs"]
-        .is_object()
-        .then(|| json!({"name": name, "nfs": spec["nfs"], "mountOptions": spec["mountOptions"]}))
+    let spec = PersistentVolume::of(volume).spec();
+    let (source, options) = (spec.nfs(), spec.mount_options());
+    source.exists().then(|| json!({"name": name, "nfs": source.json(), "mountOptions": options.json()}))
 }
 
 /// This validates again, because older releases stored pods with any `nfs` source.
 fn export(volume: &Value) -> Result<NfsExport, String> {
-    let (server, path) = ["server", "path"].map(|field| volume["nfs"][field].as_str().unwrap_or("")).into();
+    let volume = PersistentVolumeSpec::new(volume);
+    let (server, path) = (volume.nfs().server(), volume.nfs().path());
     nfs::check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
-    let options = volume["mountOptions"].as_array().into_iter().flatten().filter_map(Value::as_str);
     Ok(NfsExport {
         server: nfs::server(server).map_err(|why| format!("the NFS server {server:?} {why}"))?.into(),
         path: path.into(),
-        options: nfs::mount_options(options.chain((volume["nfs"]["readOnly"] == true).then_some("ro")))?,
+        options: nfs::mount_options(volume.mount_options().chain(volume.nfs().read_only().then_some("ro")))?,
     })
 }
 

@@ -130,7 +130,14 @@ fn new_id() -> String {
 
 /// `None` if backups are not configured.
 pub fn health(view: &View) -> Option<BackupHealth> {
-    Some(Settings::of(view).ok()?.health(&History::of(view), clock::wall().as_second()))
+    let settings = Settings::of(view).ok()?;
+    let mut health = settings.health(&History::of(view), clock::wall().as_second());
+    let is_removed =
+        |node: &String| crate::identity::roster::in_view(view).iter().all(|member| member.name != *node);
+    health.notes.extend(settings.node.filter(is_removed).map(|node| {
+        format!("the backup repository was on {node}, which has been removed: copy its directory to a node, and run 'skein backup configure' there")
+    }));
+    Some(health)
 }
 
 async fn manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, BackupError> {

@@ -207,6 +207,16 @@ impl Backups {
                 format!("skein manages {}: choose a directory outside it, on another disk", data.display());
             return Err(BackupError::Invalid(why));
         }
+        let path = Path::new(&repository.location);
+        if path.is_absolute()
+            && let Some(why) = on_disk(path, |path| Ok(unsuitable(path))).await?
+        {
+            return Err(BackupError::Invalid(format!(
+                "{} on {}: {why}",
+                path.display(),
+                self.cluster.name()
+            )));
+        }
         self.restic(repository, None).await?.open_or_create().await
     }
 
@@ -346,5 +356,17 @@ impl Backups {
             Err(_) => format!("it did not end within {:?}", hook.timeout),
         };
         Err(failed(why, hook.may_fail))
+    }
+}
+
+/// Why a directory can neither be opened as a repository nor become one.
+fn unsuitable(path: &Path) -> Option<&'static str> {
+    let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    if path.parent().is_some_and(|parent| !parent.exists()) {
+        Some("its parent directory does not exist: mount its disk, or create it")
+    } else if !path.join("config").exists() && entries.any(|entry| entry.file_name() != "lost+found") {
+        Some("it is not empty, and is not a restic repository: name a new directory inside it")
+    } else {
+        None
     }
 }

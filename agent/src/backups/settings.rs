@@ -49,6 +49,8 @@ pub struct History {
     pub last_success: Option<Timestamp>,
     /// When a node or the leader was last lost during a backup.
     pub abandoned: Option<Timestamp>,
+    /// The last backup was partial, and the one before it was not.
+    pub needs_retry: bool,
 }
 
 pub fn stored<T: DeserializeOwned>(view: &View, key: &str) -> Option<T> {
@@ -112,7 +114,10 @@ impl Settings {
         let Some(every_s) = self.every_s().filter(|_| now >= self.not_before) else { return false };
         let has_passed = |since: Timestamp, seconds| !(0..seconds).contains(&(now - since.as_second()));
         let failure = history.last.as_ref().filter(|last| last.result == BackupResult::Failed);
-        history.last_success.is_none_or(|started| has_passed(started, every_s))
+        // Only once, so that a dead node does not make retention replace all older backups.
+        let partial = history.last.as_ref().filter(|_| history.needs_retry);
+        (history.last_success.is_none_or(|started| has_passed(started, every_s))
+            || partial.is_some_and(|partial| has_passed(partial.ended, RETRY_S)))
             && failure.is_none_or(|failure| has_passed(failure.ended, every_s.min(RETRY_S)))
     }
 
@@ -155,7 +160,15 @@ impl History {
     pub fn after(&self, run: BackupRun, has_abandoned: bool) -> History {
         let abandoned = has_abandoned.then_some(run.ended).or(self.abandoned);
         let success = (run.result != BackupResult::Failed).then_some(run.started);
-        History { running: None, last_success: success.or(self.last_success), last: Some(run), abandoned }
+        let is_partial = |run: &BackupRun| run.result == BackupResult::Partial;
+        let needs_retry = is_partial(&run) && !self.last.as_ref().is_some_and(is_partial);
+        History {
+            running: None,
+            last_success: success.or(self.last_success),
+            last: Some(run),
+            abandoned,
+            needs_retry,
+        }
     }
 }
 
@@ -182,7 +195,9 @@ mod tests {
         assert!(
             !hourly.is_due(&none, 999) && hourly.is_due(&none, 1_000) && !settings(0).is_due(&none, 1_000)
         );
-        let partial = run(&none, 1_000, BackupResult::Partial);
+        let first = run(&none, 950, BackupResult::Partial);
+        assert!(!hourly.is_due(&first, 1_599) && hourly.is_due(&first, 1_600));
+        let partial = run(&first, 1_000, BackupResult::Partial);
         assert!(!hourly.is_due(&partial, 4_599) && hourly.is_due(&partial, 4_600));
         let failed = run(&partial, 4_600, BackupResult::Failed);
         assert!(!hourly.is_due(&failed, 5_249) && hourly.is_due(&failed, 5_250));

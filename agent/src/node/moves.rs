@@ -214,11 +214,7 @@ async fn remove(mover: &Mover, record: &VolumeMove, paths: &[String]) {
     for (moved, path) in record.volumes.iter().zip(paths) {
         loop {
             // Removal is irreversible, so it is decided from a linearizable read.
-            let view = cluster.store.linearizable().await;
-            let is_mounted = record.abandons_source
-                && record.phase == MovePhase::Moved
-                && source::is_in_use(mover, record).await;
-            let Some(view) = view.filter(|_| !is_mounted) else {
+            let Some(view) = cluster.store.linearizable().await else {
                 tokio::time::sleep(TICK).await;
                 continue;
             };

@@ -22,6 +22,15 @@ use crate::output;
 use repository::Repository;
 
 const STATUS: &str = "/skein/v1/backup-status";
+
+/// A warning for a node that is about to leave, if the repository is one of its directories.
+pub async fn repository_warning(client: &Client, name: &str) -> Option<String> {
+    let BackupStatus { repository, node, .. } = client.fetch(STATUS).await.ok()?;
+    let path = repository.filter(|_| node.as_deref() == Some(name))?;
+    Some(format!(
+        "the backup repository {path} is on \"{name}\": before you retire the machine, copy that directory to another node, and run 'skein backup configure' there"
+    ))
+}
 const SETTINGS: &str = "/skein/v1/backup-settings";
 const BACKUPS: &str = "/skein/v1/backup-sets";
 const POLL: Duration = Duration::from_millis(300);
@@ -129,7 +138,9 @@ impl Backup {
                 }
             }
             Backup::Restore { id, repository, name } => {
-                let missing = || CommandError::Usage("name the repository with --repository".into());
+                let missing = || {
+                    CommandError::Usage("name the repository with --repository. For a file of 'skein cluster backup', use 'skein cluster restore'".into())
+                };
                 let request =
                     ClusterRestore { repository: repository.read()?.ok_or_else(missing)?, backup: id, name };
                 restore(client, &request).await?;
@@ -186,7 +197,7 @@ fn print_status(status: &BackupStatus) {
         println!("Problem:    a backup is overdue");
     }
     for (claim, node) in &status.restoring {
-        println!("Restoring:  volume {claim} on {node}");
+        println!("Restoring:  volume {claim} on {node}, once that node has joined and is ready");
     }
 }
 

@@ -170,7 +170,10 @@ const TABLE: &[(&str, Hint)] = &[
     ("cluster ls", NODES),
     ("members", NODES),
     ("leave", LEAVE),
-    ("restore", Instead("'skein backup restore' and 'skein cluster restore FILE' create a cluster from a backup")),
+    (
+        "restore",
+        Instead("'skein backup restore' and 'skein cluster restore FILE' create a cluster from a backup"),
+    ),
     (
         "install",
         Instead(

@@ -170,6 +170,8 @@ fn any_node_fails_a_move_whose_node_is_gone_and_sooner_while_the_pods_are_stoppe
         actions(&restore, Facts { source_absent_ms: u64::MAX, ..Facts::default() })[1],
         Action::StopUsers
     );
+    let restored = VolumeMove { phase: MovePhase::Moved, ..restore };
+    assert!(actions(&restored, Facts::default()).iter().all(|action| matches!(action, Action::Close(_))));
 }
 
 #[test]

@@ -96,6 +96,8 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
     };
     match record.phase {
         _ if record.is_closed => Action::Wait,
+        // The node may come back with data that is newer than the backup.
+        MovePhase::Moved if record.abandons_source => close(record.clone()),
         MovePhase::Moved | MovePhase::Failed => match () {
             () if facts.node == keeper(record) => {
                 Action::Remove(record.volumes.iter().map(discarded).collect())

@@ -125,6 +125,8 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let missing = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
     expect(&world, 0, &format!("skein backup configure {REPOSITORY} --every off --keep 1"), 0, &missing);
     sh(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
+    expect(&world, 0, &inside.replace("/var/lib/skein", "/srv/unmounted"), 1, "mount its disk");
+    expect(&world, 0, &inside.replace("/var/lib/skein/restic", "/srv"), 1, "not a restic repository");
     let wrong = "echo wrong | skein backup configure --repository /srv/repository --password-file -";
     expect(&world, 0, wrong, 1, "wrong password");
     let restic = "restic -r /srv/repository -p /srv/password --no-cache";
@@ -183,6 +185,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     // The only backup is the second partial one in a row, and still has the volume.
     let target = world.host(spare).name();
     crate::partitions::until_state(&world, victim, "dead");
+    expect(&world, 0, &format!("skein volume restore {CLAIM} --yes"), 1, "choose another with --node");
     sh(
         &world,
         0,
@@ -201,6 +204,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let left: Value = serde_json::from_str(&sh(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
     assert_eq!((&left[0]["tags"], &left[1]), (&json!(["foreign"]), &Value::Null));
     sh(&world, 0, &format!("{restic} check --read-data"));
+    expect(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
 }
 
 #[test]

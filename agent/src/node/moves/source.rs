@@ -129,7 +129,7 @@ pub async fn delete_users(
 }
 
 /// Whether a pod on this node has a container on the volumes, or may be about to start one.
-pub async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
+async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
     let here = mover.runtime.pods().await;
     let view = mover.cluster.store.view();
     here.iter().any(|state| {

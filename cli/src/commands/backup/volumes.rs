@@ -70,7 +70,7 @@ impl Restore {
             replacement.as_ref().filter(|record| record.abandons_source).map(|record| &record.from)
         {
             println!(
-                "If {from} still has a StatefulSet's pod, make sure that it is off, then run 'skein node confirm-dead {from}'."
+                "The old data stays on {from}: delete it there when you no longer need it. If {from} still has a StatefulSet's pod, make sure that it is off, then run 'skein node confirm-dead {from}'."
             );
         }
         if detach {

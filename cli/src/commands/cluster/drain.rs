@@ -150,6 +150,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         move_volumes(false).await?;
     }
     moves::warn_about_remaining(client, name).await;
+    crate::commands::backup::repository_warning(client, name).await.inspect(|warning| output::warn(warning));
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
             Some(seconds) => (seconds, left(seconds)),

@@ -155,7 +155,9 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
         Err(error) => return vec![unchecked(&error)],
     };
     let mut warnings = data.last_copies.warnings(name);
-    if !data.is_current {
+    if data.is_current {
+        warnings.extend(crate::commands::backup::repository_warning(client, name).await);
+    } else {
         warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
     }
     warnings

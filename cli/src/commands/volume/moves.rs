@@ -101,6 +101,12 @@ fn announce(record: &VolumeMove) {
         record.from,
         record.to
     );
+    if let Some(first) = record.volumes.first() {
+        eprintln!(
+            "This continues if the command is interrupted. To cancel: skein volume move --cancel -n {} {}",
+            record.namespace, first.claim
+        );
+    }
 }
 
 fn describe(status: &MoveStatus) -> String {
@@ -147,9 +153,8 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
         tokio::time::sleep(POLL).await;
     };
     if ended.phase == MovePhase::Failed {
-        let unchanged = subject(&ended, "is", "are");
         return Err(CommandError::Remote(format!(
-            "{}. {unchanged} unchanged on {}",
+            "{}. Existing data is unchanged on {}",
             ended.reason, ended.from
         )));
     }

@@ -173,6 +173,12 @@ pub fn plan(
             record.from
         ));
     }
+    if !is_up && request.node.is_none() {
+        return Err(format!(
+            "volume {first} is on node {}, which is unreachable: wait until it is back, or choose another with --node",
+            record.from
+        ));
+    }
     (record.namespace, record.respects_budgets) = (request.namespace.clone(), request.respects_budgets);
     record.abandons_source = !is_up;
     let wanted = request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));

@@ -38,7 +38,7 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
     }
     let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
     let settings =
-        BedConfig { binds, ..BedConfig::new("bench-compose", 4, &config.directory.join("compose")) };
+        BedConfig { binds, ..BedConfig::new("bench-compose", 4, config.directory.join("compose")) };
     let cluster = Cluster::form_untraced(settings, |_| Ok(()))?;
     let parent =
         format!("--cgroup-parent=/{}/docker", cluster.host(3).cgroup_parent().trim_start_matches('/'));

@@ -37,6 +37,7 @@ nfs_pod() {
         "volumeMounts: [{name: v, mountPath: /v${5:+, $5}}]"
 }
 CLAIM='persistentVolumeClaim: {claimName: share}'
+LATE_WRITE='until test -e /go; do sleep 1; done; echo during >/v/outage; exec sleep 1000000'
 # waits_with WHAT POD WORDS
 waits_with() { says "nfs: $1" "$3" 1 "skein describe pod $2 | grep -om1 '$3'"; }
 nfs_mounts() { on "$1" 'grep -c " - nfs4\? " /proc/1/mountinfo' || true; }
@@ -70,7 +71,8 @@ addressType: IPv4
 ports: [{port: 2049, name: ''}]
 endpoints: [{addresses: [$(address 3)]}]
 YAML
-    nfs_pod first host1 "$CLAIM"
+    # An exec would not survive the agent's restart, so the container's own process writes during the outage.
+    nfs_pod first host1 "$CLAIM" "$LATE_WRITE"
     nfs_pod second host2 "$CLAIM"
     started first 60; started second 60
     quietly 1 'skein exec first -- sh -c "mkdir /v/part; echo one >/v/part/file"'
@@ -113,7 +115,7 @@ nfs_outage() {
     before=$(process 1 first)
     on 3 sync
     pull_the_plug 3
-    on 1 'skein exec first -- sh -c "echo during >/v/outage"' </dev/null &>/dev/null &
+    quietly 1 'skein exec first -- sh -c ": >/go"'
     nfs_pod late host1 "$CLAIM"
     pod plain host1 'exec sleep 1000000' 'terminationGracePeriodSeconds: 1'
     started plain 60

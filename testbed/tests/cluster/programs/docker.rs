@@ -83,16 +83,14 @@ fn dockers_cli_logs_in_pushes_and_pulls() {
     run(world, &format!("docker rmi {image}; docker logout {registry}"));
     refused(&format!("docker run {image}"), "login");
 
-    // This port is the built-in registry's. The testbed blocks every registry that has no such file.
-    let folder = "/etc/skein/certs.d/localhost:5000";
-    run(world, &format!(r#"mkdir {folder}; echo 'server = "http://localhost:5000"' > {folder}/hosts.toml"#));
-    let own = "localhost:5000/team/own:1";
-    let text = run(
-        world,
-        &format!(
-            "docker tag small:1 {own}; docker push {own}; docker pull {own}; docker run --rm {own} echo ran"
-        ),
-    );
+    // A registry that only this node reaches. The testbed blocks every registry that has no hosts.toml.
+    write(world, "registry.yml", "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: '127.0.0.1:5004'}\n");
+    let _local = world.host(0).spawn(["docker-registry", "serve", "/srv/shop/registry.yml"]).unwrap();
+    world.until("the local registry answers", || attempt(world, "curl -sf 127.0.0.1:5004/v2/").0);
+    let (folder, own) = ("/etc/skein/certs.d/localhost:5004", "localhost:5004/team/own:1");
+    run(world, &format!(r#"mkdir {folder}; echo 'server = "http://localhost:5004"' > {folder}/hosts.toml"#));
+    run(world, &format!("docker tag small:1 {own}; docker push {own}; docker rmi {own}"));
+    let text = run(world, &format!("docker pull {own}; docker run --rm {own} echo ran"));
     assert!(text.ends_with("ran\n"), "{text}");
 }
 

@@ -41,6 +41,8 @@ use repair::{is_placed, place};
 pub(super) const CONCURRENT_BLOBS: usize = 4;
 /// Idle time after which a download switches to another holder.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes that are read or written at a time. Each chunk costs a switch to another thread.
+const CHUNK_BYTES: usize = 256 << 10;
 /// The minimum write rate of a disk, in bytes per second.
 const SLOWEST_DISK: u64 = 4 << 20;
 
@@ -208,10 +210,13 @@ impl Images {
         }
         let (sender, writer) = self.writer(*digest, size);
         // The writer detects a truncated stream, whatever the cause.
-        while let Ok(Ok(Some(chunk))) =
-            tokio::time::timeout(IDLE_TIMEOUT, receive.read_chunk(256 << 10, true)).await
-        {
-            if !matches!(tokio::time::timeout(IDLE_TIMEOUT, sender.send(chunk.bytes)).await, Ok(Ok(()))) {
+        loop {
+            let (mut chunk, mut next) =
+                (Vec::with_capacity(CHUNK_BYTES), (&mut receive).take(CHUNK_BYTES as u64));
+            let Ok(Ok(1..)) = tokio::time::timeout(IDLE_TIMEOUT, next.read_to_end(&mut chunk)).await else {
+                break;
+            };
+            if !matches!(tokio::time::timeout(IDLE_TIMEOUT, sender.send(chunk.into())).await, Ok(Ok(()))) {
                 break;
             }
         }
@@ -221,7 +226,7 @@ impl Images {
 
     /// Stores a blob from the chunks that are sent to it, once it is complete.
     pub(super) fn writer(&self, digest: Digest, size: u64) -> (mpsc::Sender<Bytes>, Writer) {
-        let (sender, mut chunks) = mpsc::channel::<Bytes>(16);
+        let (sender, mut chunks) = mpsc::channel::<Bytes>(8);
         let store = self.store.clone();
         let writer = clock::blocking(move || {
             let mut ingest = store.ingest(&digest, size)?;
@@ -236,7 +241,7 @@ impl Images {
     /// Sends a blob. One that turns out to be corrupt no longer counts as a copy.
     pub async fn send(&self, digest: &Digest, file: std::fs::File, to: &mut (impl AsyncWrite + Unpin)) {
         let (mut file, mut hasher) = (tokio::fs::File::from_std(file), Sha256::new());
-        let mut buffer = vec![0; 64 << 10];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = file.read(&mut buffer).await {
             hasher.update(&buffer[..count]);
             if to.write_all(&buffer[..count]).await.is_err() {

@@ -8,14 +8,15 @@ use std::time::Duration;
 use api::typed::{Image, Node};
 use api::{Object, keys};
 use futures_util::future::join_all;
+use futures_util::{TryStreamExt, stream};
 use raft_store::{NodeId, Revision, View};
 use serde::Deserialize;
 use tracing::warn;
 
-use super::IDLE_TIMEOUT;
 use super::plan::{Blob, Nodes, Plan, Record, State, plan};
 use super::report::{CopyFailure, DrainProgress, LastCopies, problem};
 use super::survey::{RESET_PREFIX, Survey, nodes, nodes_now};
+use super::{CONCURRENT_BLOBS, IDLE_TIMEOUT};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
@@ -88,7 +89,7 @@ pub async fn is_placed(cluster: &Cluster, holders: &[String], recorded: Revision
 
 /// Has `target` fetch each blob from the first of its sources that works.
 async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) -> Result<(), String> {
-    for (blob, sources) in blobs {
+    let one = async |(blob, sources): &(Blob, Vec<NodeId>)| {
         let mut copied = Err("no reachable node has it".to_string());
         for source in sources {
             copied = copy_blob(images, target, *source, *blob).await;
@@ -96,9 +97,10 @@ async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) ->
                 break;
             }
         }
-        copied?;
-    }
-    Ok(())
+        copied
+    };
+    // One blob is transferred while another is synced.
+    stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, one).await
 }
 
 async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) -> Result<(), String> {
@@ -107,7 +109,7 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
         return images.fetch(source, &digest, size).await.map_err(|error| error.to_string());
     }
     let request = Request::KeepBlob { digest: digest.to_string(), size, from: source.0 };
-    let timeout = IDLE_TIMEOUT + Duration::from_secs(size / SLOWEST);
+    let timeout = IDLE_TIMEOUT + Duration::from_secs(CONCURRENT_BLOBS as u64 * size / SLOWEST);
     match tokio::time::timeout(timeout, images.cluster.mesh.request_bulk(target, request)).await {
         Ok(Ok(Response::Done)) => Ok(()),
         Ok(Ok(Response::Refused(why))) => Err(why),

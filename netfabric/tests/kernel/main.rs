@@ -16,5 +16,4 @@ mod names;
 mod pods;
 mod raw_sockets;
 mod robust;
-mod scale;
 mod services;

@@ -21,9 +21,10 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
     let after = cluster.status(0)?["revision"].clone();
     for (pid, before) in pids.iter().zip(before) {
         let share = (cpu(*pid) - before) / length.as_secs_f64() * 100.0;
+        let [all, own] =
+            ["VmRSS:", "RssAnon:"].map(|name| kilobytes(&format!("/proc/{pid}/status"), name) / 1000.0);
         println!(
-            "idle agent: {:.1} MB resident, {share:.2} % of a core",
-            kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0
+            "idle agent: {all:.1} MB resident, {share:.2} % of a core, {own:.1} MB without the binary's pages"
         );
     }
     println!("store revisions in {} s of idling: {} to {}", length.as_secs(), revision, after);

@@ -212,6 +212,13 @@ fn stop(pod: Option<&Object>, facts: &Facts, grace_seconds: i64) -> Option<Step>
     (!containers.is_empty()).then_some(Step::Stop { containers, grace_seconds })
 }
 
+/// Whether a stop with this grace period must be abandoned for one with a shorter period.
+pub fn shortens_grace(pod: Option<&Object>, grace_seconds: i64) -> bool {
+    let Some(pod) = pod else { return grace_seconds > 0 };
+    pod.is_deleting() && deletion_grace(pod) < grace_seconds
+        || containers::stopped(pod).is_some_and(|seconds| seconds < grace_seconds && !is_terminal(pod))
+}
+
 /// The remaining grace period, but at least [`LAST_GRACE_SECONDS`].
 fn grace_left(pod: &Object, facts: &Facts) -> i64 {
     let (grace, end) = (deletion_grace(pod), pod.meta().deletion_timestamp().timestamp());

@@ -234,3 +234,12 @@ fn a_deleted_pod_stops_then_is_removed_then_forgotten() {
     assert_eq!(next(Some(&pod), &Facts::default()), Step::Forget);
     assert_eq!(next(None, &Facts::default()), Step::Wait { until: None });
 }
+
+#[test]
+fn the_stop_of_a_force_deleted_pod_is_not_abandoned() {
+    assert!(shortens_grace(None, 30));
+    let Step::Stop { grace_seconds, .. } = next(None, &facts(vec![fact("a", 0, UP)], 0)) else {
+        panic!("no stop")
+    };
+    assert!(!shortens_grace(None, grace_seconds));
+}

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use api::Object;
 use api::typed::{Container, Pod};
-use api::{Object, containers};
 use futures_util::future::join_all;
 use runtime::ids::ContainerName;
 use runtime::state::ContainerStatus;
@@ -113,13 +113,7 @@ impl PodTask {
     pub(super) async fn grace_shortened(&self, grace_seconds: i64) {
         let mut pod = self.pod.clone();
         let sooner = |pod: &Option<Object>| {
-            let keeps_grace = self.shared.replaced.get(&self.uid).is_some();
-            !keeps_grace
-                && pod.as_ref().is_none_or(|pod| {
-                    pod.is_deleting() && fields::deletion_grace(pod) < grace_seconds
-                        || containers::stopped(pod)
-                            .is_some_and(|seconds| seconds < grace_seconds && !plan::is_terminal(pod))
-                })
+            self.shared.replaced.get(&self.uid).is_none() && plan::shortens_grace(pod.as_ref(), grace_seconds)
         };
         if pod.wait_for(sooner).await.is_err() {
             std::future::pending().await

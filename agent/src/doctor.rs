@@ -103,7 +103,7 @@ pub(crate) async fn check_cluster(
             Ok(Response::Findings(found)) => serde_json::from_slice(&found).unwrap_or_default(),
             _ if has_joined => Vec::new(),
             // If such a node is down, the checks of the paths to it say so.
-            _ if member.supported().newest < raft_store::version::KERNELS_ASKED => {
+            _ if member.supported().newest < raft_store::version::KERNEL_PROBES => {
                 vec![Finding::note("agent", "not checked: it runs an older version of skein".into())]
             }
             _ => vec![Finding::of(
@@ -146,7 +146,7 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
             None => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
         }
     };
-    if view.version() >= raft_store::version::KERNELS_ASKED {
+    if view.version() >= raft_store::version::KERNEL_PROBES {
         let follows = |member: Member| draining::follows(cluster, fabric, member.node_id(), view.revision());
         join_all(members(cluster, true).map(follows)).await;
     }

@@ -1,4 +1,4 @@
-# Three web servers that say their names, at port 30000 of every machine. First: skein build -t hello:1 THIS_DIRECTORY
+# Three web servers that respond with their names, on port 30000 of every node. First run: skein build -t hello:1 THIS_DIRECTORY
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: hello}

@@ -12,19 +12,19 @@ use bincode::{Decode, Encode};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Version(pub u32);
 
-/// The oldest that this binary can take part in.
+/// The oldest version that this binary supports.
 pub const OLDEST: Version = Version(3);
-/// Brought what members ask each other about their machines, not their agents: whether its kernel still answers, what its network has taken in.
-pub const KERNELS_ASKED: Version = Version(4);
-/// Brought terminals, attaching and forwarded ports from one machine to another.
+/// Added probes of a node's kernel, and queries of the network state that a node has applied.
+pub const KERNEL_PROBES: Version = Version(4);
+/// Added terminals, attach and port forwarding between nodes.
 pub const SESSIONS: Version = Version(4);
-/// Brought Secrets. A leader that does not know them would forget their keys.
+/// Added Secrets. An older leader would drop their keys.
 pub const SECRETS: Version = Version(4);
-/// Brought that one machine pulls images for all.
+/// Added image pulls by one node for the whole cluster.
 pub const PULLS: Version = Version(4);
-/// Brought the registry that every machine is.
+/// Added the registry that every node serves.
 pub const REGISTRY: Version = Version(4);
-/// Brought networks beside the default one, and addresses of load balancers.
+/// Added user-defined networks and load balancer addresses.
 pub const NETWORKS: Version = Version(4);
 /// The newest version that this binary supports. Every format introduced by skein 0.2.0 is gated on it.
 pub const NEWEST: Version = Version(5);
@@ -61,7 +61,7 @@ pub const API_ADDRESS: Version = Version(5);
 /// Added MetalLB's annotations, and load balancer addresses that several Services share.
 pub const SHARED_ADDRESSES: Version = Version(5);
 
-/// What a binary can take part in.
+/// The cluster versions that a binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Supported {
     /// The oldest cluster version.
@@ -73,16 +73,16 @@ pub struct Supported {
 impl Supported {
     /// This binary.
     pub const OURS: Supported = Supported { oldest: OLDEST, newest: NEWEST };
-    /// A member that has not said yet what it supports.
-    pub const UNSAID: Supported = Supported { oldest: OLDEST, newest: OLDEST };
+    /// A node that has not declared its versions yet.
+    pub const UNDECLARED: Supported = Supported { oldest: OLDEST, newest: OLDEST };
 
-    /// Whether a machine that supports these can be in a cluster of this version.
+    /// Whether the range includes this version.
     pub fn holds(&self, version: Version) -> bool {
         (self.oldest..=self.newest).contains(&version)
     }
 }
 
-/// To which version the cluster should be raised now: the newest that every member supports, if that is more.
+/// The newest version that every node supports, if it is above the current one.
 pub fn raise(current: Version, members: impl IntoIterator<Item = Supported>) -> Option<Version> {
     let newest = members.into_iter().map(|member| member.newest).min()?;
     (newest > current).then_some(newest)
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(raise(Version(2), [up_to(3), up_to(2)]), None);
         assert_eq!(raise(Version(3), [up_to(1)]), None);
         assert_eq!(raise(Version(1), []), None, "of nobody nothing is known");
-        assert_eq!(raise(OLDEST, [Supported::UNSAID, Supported::OURS]), None);
+        assert_eq!(raise(OLDEST, [Supported::UNDECLARED, Supported::OURS]), None);
     }
 
     #[test]

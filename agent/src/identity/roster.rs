@@ -55,7 +55,7 @@ impl Member {
 
     /// The cluster versions that its binary supports.
     pub fn supported(&self) -> Supported {
-        self.versions.map_or(Supported::UNSAID, |(oldest, newest)| Supported {
+        self.versions.map_or(Supported::UNDECLARED, |(oldest, newest)| Supported {
             oldest: Version(oldest),
             newest: Version(newest),
         })

@@ -152,7 +152,7 @@ fn spawn_probe(
 /// alive.
 async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) -> Option<Found> {
     let alive_or_dead = |alive| if alive { Found::Agent } else { Found::Nothing };
-    let probes_kernels = cluster.store.view().version() >= version::KERNELS_ASKED;
+    let probes_kernels = cluster.store.view().version() >= version::KERNEL_PROBES;
     if voter == cluster.me() {
         let found = pings.find(&cluster.mesh, &cluster.roster.get(node)?).await;
         return Some(if probes_kernels { found } else { alive_or_dead(found != Found::Nothing) });

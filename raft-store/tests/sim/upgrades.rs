@@ -69,7 +69,7 @@ fn a_new_version_is_not_proposed_by_a_leader_whose_own_binary_is_older() {
 
 #[test]
 fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
-    let (old, newer) = (version::OLDEST, version::KERNELS_ASKED);
+    let (old, newer) = (version::OLDEST, version::KERNEL_PROBES);
     let mut world = three_of(old);
     world.piloted = false;
     // Somebody raises it all the same, while one is old.

@@ -7,7 +7,7 @@ use api::kinds::Kind;
 use api::typed::{EndpointSlice, Service};
 use api::{Object, keys};
 use futures_util::future::join_all;
-use raft_store::version::KERNELS_ASKED;
+use raft_store::version::KERNEL_PROBES;
 use raft_store::{NodeId, Revision, View};
 
 use super::services::is_ready;
@@ -31,7 +31,7 @@ async fn removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Obje
     let Ok(view) = views.wait_for(|view| !is_listed(view, pod)).await.map(|view| view.clone()) else {
         return;
     };
-    if view.version() < KERNELS_ASKED {
+    if view.version() < KERNEL_PROBES {
         return tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     }
     let dead = nodes_with_health(&view, |health| health == Health::Dead);

@@ -17,13 +17,6 @@ pub struct Decoded {
     pub mistyped: Vec<String>,
 }
 
-impl Decoded {
-    /// The unknown fields in Kubernetes' message format: `unknown field "spec.bogus"`.
-    pub fn unknown_messages(&self) -> Vec<String> {
-        self.unknown.iter().map(|path| format!("unknown field \"{path}\"")).collect()
-    }
-}
-
 /// Checks `value` against the named type, removing unknown fields and explicit nulls (an absent field and a null one are the same).
 pub fn decode(type_name: &str, value: &mut Value) -> Decoded {
     let mut found = Decoded::default();

@@ -9,9 +9,9 @@
 set -euo pipefail
 PATIENCE=${PATIENCE:-3}
 cd "$(dirname "$0")/../.."
-# The first three, nfs, encryption, debian13 and arm64 have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
+# The first four, nfs, encryption, debian13 and arm64 have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/run.
-checks=(upgrade takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64)
+checks=(upgrade upgrade-data takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -20,6 +20,7 @@ if [ $# -gt 0 ]; then checks=("$@"); fi
 work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/machines.sh
 . testbed/vm/systems.sh
+. testbed/vm/upgrade.sh
 . testbed/vm/nfs.sh
 . testbed/vm/encryption.sh
 trap 'testbed down >/dev/null; rm -rf "$work"' EXIT
@@ -159,16 +160,9 @@ traces() { on "$1" 'ls -d /sys/fs/cgroup/skein /run/skein 2>/dev/null; ip -o lin
 
 # Three machines of the first release get a binary whose agent does not start, then today's package.
 check_upgrade() {
-    local release=1b41fc6 before n
-    scripts/released.sh $release
-    strip -o "$work/old" .cache/released/$release/skein
-    git archive $release scripts/install.sh packaging/skein.service | tar -x -C "$work" --strip-components=1
-    install_old() {
-        tar -c -C "$work" old install.sh skein.service | on "$1" tar -x
-        quietly "$1" 'bash install.sh old skein.service'
-        within 30 "the agent listens" on "$1" test -S /run/skein/agent.sock
-    }
-    cluster install_old
+    local before n
+    unpack_release 1b41fc6
+    cluster install_release
     tar -xzf target/dist/skein_*.tar.gz -C "$work" --strip-components=1 --wildcards '*/skein'
     printf '#!/bin/sh\n[ $1 = version ] && echo skein 9\n' >"$work/bad"
     tar -c -C "$work" skein bad | on 1 tar -x

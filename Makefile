@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint fmt bench bench-store release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz leaks vm clients parity console-test
+.PHONY: help demo test lint fmt bench bench-store release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm clients parity console-test
 
 # Handed to demo, chaos, bench and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -16,7 +16,7 @@ HOURS ?= 1
 # Handed to chaos, which also takes SEED.
 MINUTES ?= 5
 NODES ?=
-# Handed to chaos-store and fuzz.
+# Handed to chaos-store, fuzz and fuzz-guided.
 SECONDS ?= 60
 SEED ?=
 HOSTS ?= 3
@@ -96,11 +96,15 @@ fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=
 	@scripts/setup.sh test
 	@$(ENV); SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) cargo test --locked --release -p testbed --test fuzz -- --ignored --nocapture as_long_as_wanted
 
+fuzz-guided: ## Fuzz the hand-written parsers with cargo-fuzz: SECONDS=60 (each) TARGET=…
+	@scripts/setup.sh fuzz
+	@scripts/fuzz-guided.sh $(SECONDS) $(TARGET)
+
 leaks: ## Create and delete pods, with and without an agent, and check for leaked resources: PODS=200 (needs root)
 	@scripts/setup.sh test
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
-vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs debian13 arm64)
+vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade upgrade-data takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs debian13 arm64)
 	@scripts/setup.sh vm package
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)

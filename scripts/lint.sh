@@ -47,7 +47,7 @@ else
 fi
 
 step "clippy"
-cargo clippy --locked --workspace --all-targets -- -D warnings
+cargo clippy --locked --workspace --all-targets --features fuzz/libfuzzer -- -D warnings
 
 step "rustdoc"
 # Its readers are those of the code: private modules are shown, and links may lead there.

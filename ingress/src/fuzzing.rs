@@ -1,12 +1,34 @@
-//! Fuzz target for PROXY protocol headers: no input may cause a panic, and a header parses the same however
-//! it is split.
+//! Fuzz targets for PROXY protocol headers and HTTP framing: no input may cause a panic, and the result does not
+//! depend on how the input is split.
 
+use api::manifest::fuzzing::Target;
+
+use crate::framing::{Framing, LONGEST_HEAD};
 use crate::proxy_protocol::{Parsed, V2_SIGNATURE, parse};
 
-/// A name, the initial inputs, and the check: whether the input was accepted, or what is wrong.
-pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
+pub const TARGETS: &[Target] =
+    &[("proxy-protocol", headers, check), ("http-framing", requests, check_framing)];
 
-pub const TARGETS: &[Target] = &[("proxy-protocol", headers, check)];
+fn requests() -> Vec<Vec<u8>> {
+    vec![
+        b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc\r\nGET / HTTP/1.1\r\n\r\n".into(),
+        b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\na;x=y\r\n0123456789\r\n0\r\nA: b\r\n\r\n"
+            .into(),
+    ]
+}
+
+fn check_framing(bytes: &[u8]) -> Result<bool, String> {
+    // Where an overlong line is cut off does depend on the reads.
+    let bytes = &bytes[..bytes.len().min(LONGEST_HEAD)];
+    let valid = Framing::default().take(bytes);
+    for size in [1, 2, 7] {
+        let mut framing = Framing::default();
+        if bytes.chunks(size).map(|part| framing.take(part)).sum::<usize>() != valid {
+            return Err(format!("the framing differs in reads of {size} bytes"));
+        }
+    }
+    Ok(valid == bytes.len())
+}
 
 fn headers() -> Vec<Vec<u8>> {
     vec![

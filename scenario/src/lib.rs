@@ -9,6 +9,8 @@ pub mod cluster;
 pub mod document;
 pub mod fault;
 pub mod file;
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod observer;
 pub mod play;
 pub mod probe;

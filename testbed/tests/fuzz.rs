@@ -14,11 +14,10 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ::fuzz::{Target, all};
 use nix::time::ClockId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-
-type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
 
 /// What decoding any bytes may claim: what the protocols allow at most to a short input, and some times the input's length.
 const CLAIM: usize = 24 << 20;
@@ -26,19 +25,6 @@ const CLAIM_PER_BYTE: usize = 64;
 /// Inputs that are kept to go on from.
 const POOL: usize = 400;
 const LONGEST: usize = 64 << 10;
-
-fn all() -> Vec<Target> {
-    [
-        api::manifest::fuzzing::TARGETS,
-        api::protobuf::fuzzing::TARGETS,
-        raft_store::fuzzing::TARGETS,
-        agent::fuzzing::TARGETS,
-        images::fuzzing::TARGETS,
-        ingress::fuzzing::TARGETS,
-        runtime::fuzzing::TARGETS,
-    ]
-    .concat()
-}
 
 fn corpus(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("fuzz/corpus").join(name)
@@ -177,6 +163,8 @@ a_while! {
     image_archives_survive_changes: "image-archive",
     image_layers_survive_changes: "image-layer",
     dockerfiles_survive_changes: "dockerfile",
+    http_framing_survives_changes: "http-framing",
+    scenarios_survive_changes: "scenario",
 }
 
 #[test]

@@ -31,6 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("scenario", &["api"]),
     ("cli", &["api", "agent", "container", "images", "runtime", "scenario"]),
+    ("fuzz", &["api", "raft-store", "ingress", "images", "runtime", "agent", "scenario"]),
     (
         "testbed",
         &[
@@ -45,6 +46,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "agent",
             "scenario",
             "cli",
+            "fuzz",
         ],
     ),
 ];

@@ -65,7 +65,11 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
             Some((key, slice)) if endpoints.is_empty() && position > 0 => {
                 removal::remove(cx, key, slice, &mut step)
             }
-            Some((key, slice)) => step.put_changed(key, slice, with_endpoints(slice, ports, endpoints)),
+            Some((key, slice)) => {
+                let mut object = with_endpoints(slice, ports, endpoints);
+                object.set_label(SERVICE, service.object.name());
+                step.put_changed(key, slice, object)
+            }
             None => create(cx, service, ports, endpoints, &mut step),
         }
     }

@@ -49,6 +49,24 @@ fn endpoints_follow_readiness() {
 }
 
 #[test]
+fn a_slice_gets_its_service_label_back() {
+    let mut fixture = Fixture::new(&["a"]);
+    service(&mut fixture, json!({"port": 80}));
+    fixture.settle();
+    let before = fixture.list("EndpointSlice").pop().unwrap();
+    let other = |slice: &mut Object| slice.set_label("kubernetes.io/service-name", "other");
+    let none = |slice: &mut Object| {
+        slice.0["metadata"]["labels"].as_object_mut().unwrap().remove("kubernetes.io/service-name");
+    };
+    for change in [other, none] {
+        fixture.change("EndpointSlice", before.name(), change);
+        fixture.settle();
+        let slices = fixture.list("EndpointSlice");
+        assert_eq!(slices.iter().map(Object::labels).collect::<Vec<_>>(), [before.labels()]);
+    }
+}
+
+#[test]
 fn endpoint_conditions_reflect_unready_and_terminating_pods() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80}));

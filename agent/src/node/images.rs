@@ -48,7 +48,7 @@ pub enum ImageError {
     )]
     NotPulled { reference: String, why: String },
     #[error(
-        "blob {digest} of the image is not on any reachable node (holders: {holders}); load the image again"
+        "blob {digest} of the image is not on any reachable node (holders: {holders}); bring a holder back, or load the image again"
     )]
     NoHolder { digest: String, holders: String },
     #[error(

@@ -153,20 +153,7 @@ async fn relay(stream: TlsStream<TcpStream>, mut request: Request<Incoming>) -> 
         answer.headers_mut().remove(CONNECTION);
         answer.headers_mut().remove(TRANSFER_ENCODING);
     }
-    let ((head, mut body), (chunks, taken)) = (answer.into_parts(), http::chunks(4));
-    spawn(async move {
-        let copy = async {
-            while let Some(Ok(frame)) = body.frame().await {
-                let _ = chunks.send(frame.into_data().unwrap_or_default()).await;
-            }
-        };
-        // A quiet watch must end with its client too.
-        tokio::select! {
-            () = copy => {}
-            () = chunks.closed() => {}
-        }
-    });
-    Ok(hyper::Response::from_parts(head, taken.boxed()))
+    Ok(answer.map(|body| body.map_err(std::io::Error::other).boxed()))
 }
 
 /// Replaces the client's credentials, and any identity that it claims, with the authenticated user.

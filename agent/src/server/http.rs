@@ -1,7 +1,9 @@
 //! HTTP helpers: bodies, headers and content negotiation.
 
-use std::convert::Infallible;
+use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::clock::spawn;
 
 /// The type of every response.
-pub type Answer = Response<BoxBody<Bytes, Infallible>>;
+pub type Answer = Response<BoxBody<Bytes, io::Error>>;
 /// A response, or an error that becomes a `Status` document.
 pub type Reply = Result<Answer, ApiError>;
 
@@ -79,11 +81,11 @@ impl Accept {
     }
 }
 
-fn full(bytes: impl Into<Bytes>) -> BoxBody<Bytes, Infallible> {
-    Full::new(bytes.into()).boxed()
+pub fn full(bytes: impl Into<Bytes>) -> BoxBody<Bytes, io::Error> {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-fn with_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, Infallible>) -> Answer {
+fn with_type(code: u16, content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
     let mut answer = Response::new(body);
     *answer.status_mut() =
         hyper::StatusCode::from_u16(code).unwrap_or(hyper::StatusCode::INTERNAL_SERVER_ERROR);
@@ -141,28 +143,42 @@ pub fn text(code: u16, content_type: &'static str, text: Vec<u8>) -> Answer {
 }
 
 /// A response with a streamed body.
-pub fn stream(content_type: &'static str, body: BoxBody<Bytes, Infallible>) -> Answer {
+pub fn stream(content_type: &'static str, body: BoxBody<Bytes, io::Error>) -> Answer {
     with_type(200, content_type, body)
 }
 
 /// A body that is produced as the client reads it.
-pub struct Chunks(mpsc::Receiver<Bytes>);
+pub struct Chunks {
+    queue: mpsc::Receiver<Bytes>,
+    is_broken: Arc<AtomicBool>,
+}
+
+impl Chunks {
+    /// Returns a function that makes the response end with an error, so that no client takes it for complete.
+    pub fn breaker(&self) -> impl Fn() + use<> {
+        let is_broken = self.is_broken.clone();
+        move || is_broken.store(true, Ordering::Relaxed)
+    }
+}
 
 /// A body with a bounded queue of chunks. Its sender notices a disconnect at once, even while it is idle.
 pub fn chunks(waiting: usize) -> (mpsc::Sender<Bytes>, Chunks) {
-    let (sender, receiver) = mpsc::channel(waiting);
-    (sender, Chunks(receiver))
+    let (sender, queue) = mpsc::channel(waiting);
+    (sender, Chunks { queue, is_broken: Arc::default() })
 }
 
 impl Body for Chunks {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
+        self.queue.poll_recv(context).map(|chunk| match chunk {
+            None if self.is_broken.load(Ordering::Relaxed) => Some(Err(io::ErrorKind::UnexpectedEof.into())),
+            chunk => chunk.map(|chunk| Ok(Frame::data(chunk))),
+        })
     }
 }
 

@@ -178,8 +178,9 @@ impl Query {
     pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
         self.get(name)
             .map(|text| {
-                text.parse()
-                    .map_err(|_| ApiError::BadRequest(format!("{name}: \"{text}\" is not an integer")))
+                text.parse().map_err(|_| {
+                    ApiError::BadRequest(format!("{name}: \"{text}\" is not an integer of 0 or more"))
+                })
             })
             .transpose()
     }

@@ -112,8 +112,10 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         head.headers.remove(CONTENT_LENGTH);
     }
     let (pieces, taken) = http::chunks(4);
+    let break_off = taken.breaker();
     spawn(async move {
-        while let Some(Ok(frame)) = body.frame().await {
+        while let Some(frame) = body.frame().await {
+            let Ok(frame) = frame else { return break_off() };
             let Ok(bytes) = frame.into_data() else { continue };
             let bytes = links.as_mut().map_or(bytes.clone(), |links| links.rewrite(&bytes).into());
             if pieces.send(bytes).await.is_err() {

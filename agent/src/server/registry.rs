@@ -128,7 +128,7 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
     crate::metrics::METRICS.registry_requests.get_or_create(&labels).inc();
     if is_head {
         // Over HTTP/2 a body would break the stream.
-        *answer.body_mut() = http_body_util::Empty::new().boxed();
+        *answer.body_mut() = http::full("");
     }
     answer.headers_mut().insert(VERSION, HeaderValue::from_static("registry/2.0"));
     answer
@@ -214,7 +214,7 @@ async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<
 }
 
 fn empty(status: StatusCode) -> Answer {
-    let mut answer = Response::new(http_body_util::Empty::new().boxed());
+    let mut answer = Response::new(http::full(""));
     *answer.status_mut() = status;
     answer
 }

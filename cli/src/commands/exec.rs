@@ -221,7 +221,7 @@ async fn show_output(
             ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {}
         }
     }
-    Err(ClientError::Broken("stream closed without an exit status".into()).into())
+    Err(ClientError::Broken("the agent or the container's node stopped or is unreachable".into()).into())
 }
 
 /// Forwards standard input. `leave` is notified of Ctrl-P Ctrl-Q.

@@ -260,6 +260,10 @@ async fn pass(mut source: Source, prefix: String, lines: mpsc::Sender<Chunk>) {
     for (rest, is_stderr) in rests.iter().zip([false, true]) {
         let _ = lines.send(Chunk { is_stderr, bytes: with_prefix(rest, &prefix) }).await;
     }
+    if source.was_interrupted() {
+        let bytes = format!("Warning: {prefix}the log stream was interrupted\n").into_bytes();
+        let _ = lines.send(Chunk { is_stderr: true, bytes }).await;
+    }
 }
 
 fn with_prefix(text: &[u8], prefix: &str) -> Vec<u8> {

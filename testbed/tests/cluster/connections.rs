@@ -53,7 +53,15 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
         world.bed.logs(world.host(reader).name()).unwrap().contains("Its pods and services are stopping")
     });
 
+    // A log whose node dies ends with an error.
+    let url = "http://localhost/api/v1/namespaces/default/pods/quiet/log?follow=true";
+    let follow =
+        format!("curl -sN --unix-socket /run/skein/agent.sock '{url}' >/srv/log; echo $? >>/srv/log");
+    let _follower = world.host(voter).spawn(["sh", "-c", &follow]).unwrap();
+    let log = || std::fs::read_to_string(world.host(voter).srv_path().join("log")).unwrap_or_default();
+    world.until("the log is followed again", || log() == "first\nsecond\n");
     world.host(writer).kill(Kind::Silent).unwrap();
+    world.until("curl reports a partial response", || log() == "first\nsecond\n18\n");
     world.until("the death is detected", || {
         condition(&world.get(voter, "node", world.host(writer).name()), "Ready")["status"] == "Unknown"
     });

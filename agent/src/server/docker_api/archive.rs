@@ -50,16 +50,18 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
     let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
     let (mut session, stat) = begin(call, pod, &path, action).await?;
     let (sender, body) = http::chunks(4);
+    let break_off = body.breaker();
     clock::spawn(async move {
         let sending = async {
             while let Some(frame) = session.output.recv().await {
                 let _ = match frame {
                     ExecFrame::Stdout(bytes) => sender.send(bytes.into()).await,
                     // An archive that merely ends would pass for complete. An invalid header does not.
-                    ExecFrame::Failed(why) => sender.send(format!("{why:!<700}").into()).await,
+                    ExecFrame::Failed(why) => return drop(sender.send(format!("{why:!<700}").into()).await),
                     _ => return,
                 };
             }
+            break_off();
         };
         tokio::select! {
             () = sending => {}

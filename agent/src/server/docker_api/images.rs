@@ -44,7 +44,8 @@ fn parsed(bytes: &[u8]) -> Value {
 
 /// The document in a response of skein's own API.
 pub(super) async fn document(reply: Reply) -> Outcome<Value> {
-    let Ok(body) = reply.map_err(failure)?.into_body().collect().await;
+    let body = reply.map_err(failure)?.into_body().collect().await;
+    let body = body.map_err(|error| failure(ApiError::Internal(error.to_string())))?;
     Ok(parsed(&body.to_bytes()))
 }
 

@@ -187,9 +187,11 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
         let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
         let (_send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         check(&mut receive).await?;
+        let break_off = body.breaker();
         spawn(async move {
             let sending = async {
-                while let Ok(Some(chunk)) = receive.read_chunk(64 << 10, true).await {
+                while let Some(chunk) = receive.read_chunk(64 << 10, true).await.transpose() {
+                    let Ok(chunk) = chunk else { return break_off() };
                     let _ = sender.send(within(&mut left, chunk.bytes)).await;
                 }
             };

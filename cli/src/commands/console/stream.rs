@@ -120,7 +120,7 @@ async fn terminal(
                 Some(
                     ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_),
                 ) => {}
-                None => return Err(broken("stream closed without an exit status")),
+                None => return Err(broken("the agent or the container's node stopped or is unreachable")),
             }
         }
     };

@@ -14,7 +14,7 @@ use crate::output;
 
 pub enum Source {
     /// The Kubernetes route: one stream, of one run.
-    Merged(Incoming),
+    Merged { body: Incoming, is_complete: bool },
     /// The agent's own route.
     Frames { session: TokioIo<Upgraded>, splits: bool, is_complete: bool },
 }
@@ -60,13 +60,18 @@ impl Source {
             }
         }
         let place = resources::path(resources::kind("pods")?, namespace, pod.name());
-        Ok(Source::Merged(client.stream(&format!("{place}/log?{query}"), "*/*").await?))
+        Ok(Source::Merged {
+            body: client.stream(&format!("{place}/log?{query}"), "*/*").await?,
+            is_complete: false,
+        })
     }
 
     pub async fn next(&mut self) -> Option<Chunk> {
         match self {
-            Source::Merged(body) => {
-                let bytes = body.frame().await?.ok()?.into_data().unwrap_or_default();
+            Source::Merged { body, is_complete } => {
+                let frame = body.frame().await;
+                *is_complete = frame.is_none();
+                let bytes = frame?.ok()?.into_data().unwrap_or_default();
                 Some(Chunk { is_stderr: false, bytes: bytes.into() })
             }
             Source::Frames { session, splits, is_complete } => match read_frame(session).await? {
@@ -82,6 +87,6 @@ impl Source {
 
     /// Whether a log that has ended is known to be cut off.
     pub fn was_interrupted(&self) -> bool {
-        matches!(self, Source::Frames { is_complete: false, .. })
+        matches!(self, Source::Merged { is_complete: false, .. } | Source::Frames { is_complete: false, .. })
     }
 }

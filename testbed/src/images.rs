@@ -91,11 +91,8 @@ pub fn cache() -> PathBuf {
 /// The archives, made now if the cache does not have them. Several processes may ask at once.
 pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     let directory = cache.join("images").join(key());
-    fs::create_dir_all(&directory).map_err(|e| at(&directory, e))?;
+    let _held = lock(&directory)?;
     let directory = directory.canonicalize().map_err(|e| at(&directory, e))?;
-    let lock = directory.join("lock");
-    let file = File::create(&lock).map_err(|e| at(&lock, e))?;
-    let _held = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| at(&lock, e.into()))?;
     let [web, redis] = ["web.tar", "redis.tar"].map(|name| directory.join(name));
     let begun = clock::now();
     let missing = !web.exists() || !redis.exists();
@@ -103,6 +100,14 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
         build(&directory, &web, &redis)?;
     }
     Ok(Images { directory, web, redis, built: missing.then(|| begun.elapsed()) })
+}
+
+/// Creates the directory of an image, and waits until no other process builds there.
+fn lock(directory: &Path) -> Result<Flock<File>, ImageError> {
+    fs::create_dir_all(directory).map_err(|e| at(directory, e))?;
+    let path = directory.join("lock");
+    let file = File::create(&path).map_err(|e| at(&path, e))?;
+    Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, e)| at(&path, e.into()))
 }
 
 fn key() -> String {

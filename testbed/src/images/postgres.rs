@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::archive::{self, Image};
 use super::layer::{self, Layer};
-use super::{ImageError, SUITE, at, mirror, root};
+use super::{ImageError, SUITE, at, lock, mirror, root};
 
 /// The image's archive in the cache, which is built first if it is missing.
 pub fn postgres(cache: &Path) -> Result<PathBuf, ImageError> {
@@ -24,10 +24,10 @@ pub fn postgres_with_python(cache: &Path) -> Result<PathBuf, ImageError> {
 fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Result<PathBuf, ImageError> {
     let directory = cache.join("images").join(format!("{folder}-{SUITE}"));
     let (file, layer_file) = (directory.join("postgres.tar"), directory.join("root.layer"));
+    let _held = lock(&directory)?;
     if file.exists() {
         return Ok(file);
     }
-    fs::create_dir_all(&directory).map_err(|e| at(&directory, e))?;
     let mirror = mirror::of_this_machine(SUITE)?;
     let base = root::with_debian(&directory.join("root"), SUITE, packages, &mirror, |root| {
         let entries = layer::entries(root).map_err(|e| at(root, e))?;

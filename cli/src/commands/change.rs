@@ -61,7 +61,9 @@ impl MetadataEdit {
             let fields: Map<String, Value> =
                 pairs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
             let patch = json!({"metadata": {field: fields}});
-            let changed = send(client, (kind, &object), "merge-patch", &patch).await?;
+            send(client, (kind, &object), "merge-patch", &patch).await?;
+            // The resource version also changes when a controller writes in the meantime.
+            let changed = fields.iter().any(|(key, value)| own[key] != *value);
             println!("{} {}", resources::title(kind, name), if changed { done } else { "unchanged" });
         }
         Ok(())

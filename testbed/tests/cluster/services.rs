@@ -71,19 +71,21 @@ pub fn clients_keep_their_endpoints_or_stay_on_their_machine(world: &World) {
 }
 
 pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &World) {
-    let mut pod = telling("early", "early", "host1");
-    (pod["spec"]["hostname"], pod["spec"]["subdomain"]) = (json!("one"), json!("early"));
+    let mut pod = telling("unready", "unready", "host1");
+    (pod["spec"]["hostname"], pod["spec"]["subdomain"]) = (json!("one"), json!("unready"));
     pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
     world.apply(0, &pod);
-    let dig = || sh(world, 1, "dig @10.43.0.10 SRV early.default.svc.cluster.local");
-    service(world, "early", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
-    world.until("it has a name", || dig().contains("0 100 8080 one.early.default.svc.cluster.local."));
-    service(world, "early", json!({"clusterIP": "None"}));
+    let dig = || sh(world, 1, "dig @10.43.0.10 SRV unready.default.svc.cluster.local");
+    service(world, "unready", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
+    world.until("it has a name", || dig().contains("0 100 8080 one.unready.default.svc.cluster.local."));
+    service(world, "unready", json!({"clusterIP": "None"}));
     world.until("it has none", || dig().contains("NXDOMAIN"));
-    let said = world
-        .fails(0, &["skein", "patch", "service/early", "-p", r#"{"spec": {"externalIPs": ["192.0.2.1"]}}"#]);
+    let said = world.fails(
+        0,
+        &["skein", "patch", "service/unready", "-p", r#"{"spec": {"externalIPs": ["192.0.2.1"]}}"#],
+    );
     assert!(said.contains("spec.externalIPs: Forbidden") && said.contains("address-pool add"), "{said}");
-    sh(world, 0, "skein delete service/early pod/early");
+    sh(world, 0, "skein delete service/unready pod/unready");
 }
 
 pub fn kubectl_applies_a_tcp_and_a_udp_port_of_one_number(world: &World) {

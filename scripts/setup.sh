@@ -48,6 +48,8 @@ LIST
 )
 mapfile -t TEST < <(listed <<'LIST'
     git                 # checks out released commits
+    procps              # kill, pgrep
+    dnsmasq-base        # an upstream DNS server
     iputils-ping
     iptables            # host firewalls
     bind9-dnsutils      # dig

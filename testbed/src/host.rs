@@ -86,6 +86,13 @@ struct Running {
     link: Arc<Link>,
 }
 
+/// The `kubectl` on this process's `PATH`, if it is outside the directories that a node searches.
+fn unlisted_kubectl() -> Option<PathBuf> {
+    let directory =
+        std::env::split_paths(&std::env::var_os("PATH")?).find(|path| path.join("kubectl").is_file())?;
+    std::env::split_paths(crate::init::PATH).all(|path| path != directory).then(|| directory.join("kubectl"))
+}
+
 impl Host {
     pub(crate) fn new(number: usize, address: Ipv4Addr, shared: Arc<Shared>) -> Host {
         let (name, port) = (format!("host{number}"), format!("p{number}"));
@@ -247,6 +254,7 @@ impl Host {
             bind(self.shared.program.clone(), "/usr/local/bin/testbed", false),
         ];
         binds.extend(skein.map(|binary| bind(binary, SKEIN, false)));
+        binds.extend(unlisted_kubectl().map(|binary| bind(binary, "/usr/local/bin/kubectl", false)));
         binds.extend(self.shared.config.binds.iter().cloned());
         Setup {
             hostname: self.name.clone(),

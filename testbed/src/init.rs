@@ -27,12 +27,9 @@ use crate::wire::{self, End, Order, Report, Setup};
 const RESTART_AFTER: Duration = Duration::from_millis(200);
 /// CAP_SYS_MODULE, CAP_SYS_BOOT, CAP_SYS_TIME: what would reach beyond the host.
 const DROPPED_CAPABILITIES: [u32; 3] = [16, 22, 25];
-const ENVIRONMENT: [(&str, &str); 4] = [
-    ("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"),
-    ("HOME", "/root"),
-    ("LANG", "C.UTF-8"),
-    ("RUST_BACKTRACE", "1"),
-];
+pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const ENVIRONMENT: [(&str, &str); 4] =
+    [("PATH", PATH), ("HOME", "/root"), ("LANG", "C.UTF-8"), ("RUST_BACKTRACE", "1")];
 
 struct Agent {
     argv: Vec<String>,

@@ -141,7 +141,9 @@ impl Logs {
         {
             chunk.print();
         }
-        if source.was_interrupted() && !output::has_ended() {
+        // For a running container, the pod's status below gives a more precise result.
+        let asks_pod = before.is_some() && matches!(source, Source::Merged { .. });
+        if source.was_interrupted() && !asks_pod && !output::has_ended() {
             return Err(CommandError::Incomplete(
                 "the log stream was interrupted: the agent on the container's node stopped or is unreachable"
                     .into(),

@@ -144,10 +144,7 @@ impl Logs {
         // For a running container, the pod's status below gives a more precise result.
         let asks_pod = before.is_some() && matches!(source, Source::Merged { .. });
         if source.was_interrupted() && !asks_pod && !output::has_ended() {
-            return Err(CommandError::Incomplete(
-                "the log stream was interrupted: the agent on the container's node stopped or is unreachable"
-                    .into(),
-            ));
+            return Err(interrupted("the log stream"));
         }
         let before = before.filter(|_| self.until.is_none());
         if before.is_some() && !output::has_ended() {
@@ -209,62 +206,82 @@ impl Logs {
             }
         };
         let tail = self.tail.or(self.selector.is_some().then_some(FEW));
-        let (lines, mut shown) = mpsc::channel::<Chunk>(16);
-        let mut failure = None;
+        let (lines, shown) = mpsc::channel(16);
+        let (mut failure, mut outcome) = (None, Ok(()));
         for pod in &pods {
             let name = pod["metadata"]["name"].as_str().unwrap_or("");
             for container in pods::containers(pod, self.container.as_deref(), self.all_containers) {
                 let prefix = if self.prefix { format!("[pod/{name}/{container}] ") } else { String::new() };
+                let label = format!("{name}/{container}");
                 match Source::open(self, client, &Object(pod.clone()), &container, tail).await {
-                    Ok(body) if self.follow => start(pass(body, prefix, lines.clone())),
-                    Ok(body) => print_lines(body, prefix).await,
+                    Ok(body) if self.follow => start(pass(body, label, prefix, lines.clone())),
+                    Ok(body) => outcome = outcome.and(print_lines(body, label, prefix).await),
                     // A container that has not started does not prevent reading the others.
                     Err(error) => {
-                        output::warn(&format!("{name}/{container}: {error}"));
+                        output::warn(&format!("{label}: {error}"));
                         failure = Some(error);
                     }
                 }
             }
         }
         drop(lines);
-        while let Some(line) = shown.recv().await
-            && !output::has_ended()
-        {
-            line.print();
-        }
+        let outcome = outcome.and(print_all(shown).await);
         match failure {
             Some(error) if pods.len() == 1 => Err(error),
-            _ => Ok(()),
+            _ => outcome,
         }
     }
 }
 
-async fn print_lines(body: Source, prefix: String) {
-    let (lines, mut shown) = mpsc::channel(16);
-    start(pass(body, prefix, lines));
-    while let Some(line) = shown.recv().await {
-        line.print();
+/// Complete lines of a log, or the name of a log that was cut off.
+type Piece = Result<Chunk, String>;
+
+fn interrupted(what: &str) -> CommandError {
+    CommandError::Incomplete(format!(
+        "{what} was interrupted: the agent on the container's node stopped or is unreachable"
+    ))
+}
+
+async fn print_lines(body: Source, label: String, prefix: String) -> Result<(), CommandError> {
+    let (lines, shown) = mpsc::channel(16);
+    start(pass(body, label, prefix, lines));
+    print_all(shown).await
+}
+
+/// Prints until all logs have ended, and then fails if one of them was cut off.
+async fn print_all(mut shown: mpsc::Receiver<Piece>) -> Result<(), CommandError> {
+    let mut outcome = Ok(());
+    while let Some(piece) = shown.recv().await
+        && !output::has_ended()
+    {
+        match piece {
+            Ok(lines) => lines.print(),
+            Err(label) => {
+                output::warn(&format!("{label}: the log stream was interrupted"));
+                outcome = Err(interrupted("a log stream"));
+            }
+        }
     }
+    outcome
 }
 
 /// Forwards complete lines, so that several logs can be interleaved.
-async fn pass(mut source: Source, prefix: String, lines: mpsc::Sender<Chunk>) {
+async fn pass(mut source: Source, label: String, prefix: String, lines: mpsc::Sender<Piece>) {
     let mut rests = [Vec::new(), Vec::new()];
     while let Some(Chunk { is_stderr, bytes }) = source.next().await {
         let rest = &mut rests[usize::from(is_stderr)];
         rest.extend(bytes);
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         let bytes = with_prefix(rest.drain(..whole).as_slice(), &prefix);
-        if lines.send(Chunk { is_stderr, bytes }).await.is_err() {
+        if lines.send(Ok(Chunk { is_stderr, bytes })).await.is_err() {
             return;
         }
     }
     for (rest, is_stderr) in rests.iter().zip([false, true]) {
-        let _ = lines.send(Chunk { is_stderr, bytes: with_prefix(rest, &prefix) }).await;
+        let _ = lines.send(Ok(Chunk { is_stderr, bytes: with_prefix(rest, &prefix) })).await;
     }
     if source.was_interrupted() {
-        let bytes = format!("Warning: {prefix}the log stream was interrupted\n").into_bytes();
-        let _ = lines.send(Chunk { is_stderr: true, bytes }).await;
+        let _ = lines.send(Err(label)).await;
     }
 }
 

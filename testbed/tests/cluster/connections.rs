@@ -53,15 +53,31 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
         world.bed.logs(world.host(reader).name()).unwrap().contains("Its pods and services are stopping")
     });
 
-    // A log whose node dies ends with an error.
-    let url = "http://localhost/api/v1/namespaces/default/pods/quiet/log?follow=true";
-    let follow =
-        format!("curl -sN --unix-socket /run/skein/agent.sock '{url}' >/srv/log; echo $? >>/srv/log");
-    let _follower = world.host(voter).spawn(["sh", "-c", &follow]).unwrap();
-    let log = || std::fs::read_to_string(world.host(voter).srv_path().join("log")).unwrap_or_default();
-    world.until("the log is followed again", || log() == "first\nsecond\n");
+    // A log whose node dies ends with an error. curl exits with 18 after a partial response.
+    let (node, script) = (world.host(writer).name(), "echo first; echo second; sleep 1000");
+    world
+        .run(voter, &["skein", "run", "-dt", "--name", "box", "--node", node, "small:1", "sh", "-c", script]);
+    world.run(voter, &["skein", "label", "pod", "quiet", "app=quiet"]);
+    let curl =
+        |socket, path| format!("curl -sN --unix-socket /run/skein/{socket}.sock 'http://localhost/{path}'");
+    let followers = [
+        ("kubernetes", curl("agent", "api/v1/namespaces/default/pods/quiet/log?follow=true"), 18),
+        ("docker", curl("docker", "containers/box/logs?follow=1&stdout=1"), 18),
+        ("selector", "skein logs -f -l app=quiet".into(), 1),
+    ];
+    let log = |name| {
+        std::fs::read_to_string(world.host(voter).srv_path().join(name)).unwrap_or_default().replace('\r', "")
+    };
+    let _followers = followers.each_ref().map(|(name, command, _)| {
+        let follow = format!("{command} >/srv/{name}; echo $? >>/srv/{name}");
+        let follower = world.host(voter).spawn(["sh", "-c", &follow]).unwrap();
+        world.until(&format!("the {name} log is followed"), || log(name) == "first\nsecond\n");
+        follower
+    });
     world.host(writer).kill(Kind::Silent).unwrap();
-    world.until("curl reports a partial response", || log() == "first\nsecond\n18\n");
+    for (name, _, code) in &followers {
+        world.until(&format!("the {name} log fails"), || log(name) == format!("first\nsecond\n{code}\n"));
+    }
     world.until("the death is detected", || {
         condition(&world.get(voter, "node", world.host(writer).name()), "Ready")["status"] == "Unknown"
     });

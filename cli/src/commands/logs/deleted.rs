@@ -110,7 +110,10 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
         let log = format!("{place}/log?{query}&node={}&uid={}", escape(&pod.node), escape(&pod.uid));
         let prefix = if has_prefix { format!("[pod/{}/{container}] ", pod.name) } else { String::new() };
         match client.stream(&log, "*/*").await {
-            Ok(body) => print_lines(Source::Merged { body, is_complete: false }, prefix).await,
+            Ok(body) => {
+                let label = format!("{}/{container}", pod.name);
+                print_lines(Source::Merged { body, is_complete: false }, label, prefix).await?;
+            }
             Err(error) => failures.push(error),
         }
     }

@@ -109,7 +109,22 @@ async fn send_to(
     let media = format!("application/{format}+json");
     let answer = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
     answer.warnings.iter().for_each(|warning| output::warn(warning));
-    Ok(answer.value["metadata"]["resourceVersion"] != object["metadata"]["resourceVersion"])
+    let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
+    Ok(content(&answer.value, ignores_status) != content(object, ignores_status))
+}
+
+/// An object without the fields that a controller's concurrent write changes. Items of a list have no type.
+fn content(object: &Value, ignores_status: bool) -> Value {
+    let mut object = object.clone();
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|name, _| {
+            !(matches!(&**name, "apiVersion" | "kind") || ignores_status && name == "status")
+        });
+    }
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|name, _| !matches!(&**name, "resourceVersion" | "managedFields"));
+    }
+    object
 }
 
 #[derive(Debug, Args)]
@@ -261,6 +276,15 @@ async fn replace(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_status_update_is_not_a_change_of_the_patched_object() {
+        let object = |version, replicas, ready| json!({"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}, "status": {"ready": ready}});
+        let (before, updated, patched) = (object("1", 1, 0), object("2", 1, 1), object("2", 2, 0));
+        assert_eq!(content(&before, true), content(&updated, true));
+        assert_ne!(content(&before, false), content(&updated, false));
+        assert_ne!(content(&before, true), content(&patched, true));
+    }
 
     #[test]
     fn pairs_are_distinguished_from_objects() {

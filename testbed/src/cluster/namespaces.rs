@@ -33,8 +33,8 @@ pub fn settings(directory: &Path) -> Bind {
 /// The command line that enters all namespaces of a host, without the capabilities that reach beyond it.
 pub fn shell_in(init: i32, name: &str, command: &[String]) -> Vec<String> {
     let (init, prompt) = (init.to_string(), format!("debian_chroot={name}"));
-    let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    let env = ["env", "-u", "SKEIN_SOCKET", path, &prompt];
+    let path = format!("PATH={}", crate::init::PATH);
+    let env = ["env", "-u", "SKEIN_SOCKET", &path, &prompt];
     let enter = ["nsenter", "--target", &init, "--all", "--"];
     let limits = ["setpriv", "--bounding-set=-sys_time,-sys_boot,-sys_module"];
     let inside = if command.is_empty() { vec!["bash".to_owned()] } else { command.to_vec() };

@@ -49,6 +49,8 @@ pub struct ContainerSpec {
     pub tty: bool,
     /// The next attempt has the files that this one has written, and the logs of earlier attempts are kept.
     pub keeps_files: bool,
+    /// `fsync` works in the writable layer. Unmounting it then syncs the whole disk.
+    pub syncs_files: bool,
     /// Its output is not read before somebody attaches.
     pub awaits_viewer: bool,
     /// Targets of mounts that get what the image has there, if they are empty.
@@ -113,6 +115,7 @@ impl ContainerSpec {
             stdin_once: false,
             tty: false,
             keeps_files: false,
+            syncs_files: false,
             awaits_viewer: false,
             filled: Vec::new(),
             tmpfs: BTreeMap::new(),

@@ -340,7 +340,9 @@ check_plug() {
     for name in a b c; do pod $name host2 'exec sleep 1000000'; done
     for name in a b c; do started $name; done
     before=$(for name in a b c; do field $name .status.podIP; echo; done)
+    quietly 2 'skein run -d --name synced --restart always --stop-timeout 0 busybox:1 sleep 1000000'
     for seen in 1 2 3; do
+        within 60 "the container writes" quietly 2 "skein exec synced sh -c 'echo $seen | busybox dd of=/file$seen conv=fsync'"
         pull_the_plug 2
         power_on 2
         for name in a b c; do
@@ -350,7 +352,8 @@ check_plug() {
     after=$(for name in a b c; do field $name .status.podIP; echo; done)
     expect "plug: addresses" "$(echo $after)" "$(echo $before)"
     expect "plug: restarts" "$(for name in a b c; do field $name .status.containerStatuses[0].restartCount; done | tr -d '\n')" 333
-    remove a b c
+    says "plug: files that a container synced" "1 2 3" 2 'skein exec synced cat /file1 /file2 /file3 | xargs'
+    remove a b c synced
 }
 
 check_reset() {

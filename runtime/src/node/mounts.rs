@@ -13,6 +13,7 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::namespaces;
 use crate::paths::ContainerPaths;
+use crate::spec::ContainerSpec;
 use crate::sys;
 use images::files;
 
@@ -20,23 +21,22 @@ use images::files;
 const OPTIONS_MAX: usize = 4000;
 
 /// Mounts a container's root: the layers, lowest first, under a new writable directory.
-pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, allows_devices: bool) -> io::Result<()> {
-    let flags = if allows_devices { MsFlags::empty() } else { MsFlags::MS_NODEV };
+pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
     let plain: Vec<String> = layers.iter().map(|layer| layer.display().to_string()).collect();
     let length: usize = plain.iter().map(|layer| layer.len() + 1).sum();
     if length < OPTIONS_MAX - 1000 {
-        return mount_overlay(&plain, paths, flags);
+        return mount_overlay(&plain, paths, spec);
     }
     // With many layers, refer to them by file descriptor to keep the options short.
     let open = |layer: &PathBuf| fs::File::open(layer).map(OwnedFd::from);
     let descriptors: Vec<OwnedFd> = layers.iter().map(open).collect::<io::Result<_>>()?;
     let named: Vec<String> =
         descriptors.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
-    mount_overlay(&named, paths, flags)
+    mount_overlay(&named, paths, spec)
 }
 
-/// `volatile` skips syncs, especially on unmount, for a writable layer that is discarded on restart.
-fn mount_overlay(layers: &[String], paths: &ContainerPaths, flags: MsFlags) -> io::Result<()> {
+fn mount_overlay(layers: &[String], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
+    let flags = if spec.security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
     let lower = layers.iter().rev().map(String::as_str).collect::<Vec<_>>().join(":");
     let (upper, work) = (paths.upper(), paths.work());
     // The upper directory must contain whole files under their own names, because layers are built from it.
@@ -47,6 +47,10 @@ fn mount_overlay(layers: &[String], paths: &ContainerPaths, flags: MsFlags) -> i
     );
     let mount_with =
         |options: &str| mount(Some("overlay"), &paths.rootfs(), Some("overlay"), flags, Some(options));
+    if spec.syncs_files {
+        return Ok(mount_with(&options)?);
+    }
+    // `volatile` skips all syncs, including the one on unmount. Kernels before 5.10 reject it.
     match mount_with(&format!("{options},volatile")) {
         Err(Errno::EINVAL) => Ok(mount_with(&options)?),
         done => Ok(done?),

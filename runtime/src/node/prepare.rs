@@ -241,8 +241,7 @@ pub(super) fn mount_root(
     } else {
         layers
     };
-    mounts::overlay(layers, paths, spec.security.privileged)
-        .map_err(at("mount the container's root (overlayfs)"))?;
+    mounts::overlay(layers, paths, spec).map_err(at("mount the container's root (overlayfs)"))?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let root = nix::fcntl::open(&paths.rootfs(), flags, nix::sys::stat::Mode::empty());
     let root = root.map_err(|error| at("open the container's root")(error.into()))?;

@@ -42,6 +42,8 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
     assert!(sh(world, 0, "skein ps -a --filter name=kept").contains("Exited (137)"));
     sh(world, 1, &format!("skein start {}", &id[..12]));
     assert_eq!(sh(world, 0, "skein exec kept cat /count"), "x\nx\n", "it keeps its files");
+    let root = sh(world, 0, "skein exec kept cat /proc/mounts | grep '^overlay / '");
+    assert!(!root.contains("volatile"), "fsync must work in files that are kept: {root}");
     sh(world, 0, "skein restart -t 0 kept");
     assert_eq!(sh(world, 0, "skein exec kept cat /count"), "x\nx\nx\n");
     assert!(ends(world, "skein rm kept").1.contains("is running"));

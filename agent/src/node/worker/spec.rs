@@ -90,6 +90,7 @@ pub fn container(
         spec.security.user = Some(user.into());
     }
     spec.keeps_files = containers::is(pod, containers::CONTAINER);
+    spec.syncs_files = spec.keeps_files && !containers::is(pod, containers::REMOVE);
     spec.awaits_viewer = containers::is(pod, containers::ATTACHED) && attempt == containers::run(pod);
     spec.filled = filled(pod, container);
     spec.tmpfs = tmpfs(pod, container)?;

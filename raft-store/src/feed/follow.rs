@@ -11,86 +11,88 @@ use crate::ids::{Millis, NodeId};
 use crate::storage::Memory;
 use crate::{limits, timing};
 
-/// Hashes that wait until their entry has applied.
+/// The maximum number of feeder hashes that wait for their entries to be applied.
 const EXPECTED: usize = 256;
 
-/// What the replica is, for the question whether it needs a feed.
+/// The replica's status, which determines whether it needs a feed.
 #[derive(Clone, Copy)]
 pub(crate) struct Standing {
     pub(crate) leads: bool,
-    /// By its own log it votes or learns, and will go on doing so.
+    /// According to its own log, it is a voter or learner and is not being removed.
     pub(crate) member: bool,
-    /// Milliseconds since raft heard of a leader.
+    /// Milliseconds since Raft last heard from a leader.
     pub(crate) silent_ms: u64,
-    /// Who leads, as far as is known.
+    /// The leader, if known.
     pub(crate) leader: Option<NodeId>,
     /// The last index that it has applied.
     pub(crate) applied: u64,
 }
 
-/// The feed that this replica has, or has asked for.
+/// The feed that this replica receives or has requested.
 #[derive(Clone, Copy, Debug)]
 struct Source {
     feeder: NodeId,
     stream: u64,
     heard: Millis,
-    /// What it said last; nothing before its first word.
+    /// The feeder's latest status, or `None` before its first message.
     news: Option<News>,
     leaderless: Option<Millis>,
-    /// Since when it feeds.
+    /// When the feed started.
     began: Millis,
-    /// When it was told last what is durable here, and how many bytes came since.
+    /// When the last acknowledgement was sent, and the bytes received since.
     acknowledged: Millis,
     since_bytes: u64,
-    /// What it had committed when this replica last held all of that, and since when this is to be reached.
+    /// The commit index to catch up with, and when it was set. Once it is reached, the feeder's current one
+    /// replaces it.
     target: Option<(u64, Millis)>,
 }
 
-/// What an observer remembers of its feeds.
+/// An observer's feed state.
 pub(crate) struct Follower {
     me: NodeId,
     pub(crate) timeout_factor: u64,
     seed: u64,
     streams: u64,
-    /// Who can be asked, and whether it is suspected not to answer.
+    /// The possible feeders, and whether each is suspected to be unresponsive.
     peers: BTreeMap<NodeId, bool>,
-    /// Who led last, as far as is known: in an election nobody is to hang on who led until then.
+    /// The last known leader. It is remembered during an election, so that observers keep avoiding it as a feeder.
     led: Option<NodeId>,
-    /// Who refused this replica last, and whom it named: voters, or those that it feeds itself. Names are of use until somebody feeds.
+    /// The last node that rejected this replica. `hinted` holds the feeders it suggested, either voters or
+    /// its own subscribers, until a feed starts.
     refused_by: Option<NodeId>,
     hinted: BTreeSet<NodeId>,
     not_before: BTreeMap<NodeId, Millis>,
-    /// Who said nothing when it was asked last, or fell silent, and until when that is remembered.
+    /// Feeders that did not respond or stopped responding, and when each record expires.
     silent: BTreeMap<NodeId, Millis>,
     source: Option<Source>,
     expected: VecDeque<(u64, [u8; 32])>,
-    /// Refusals since somebody fed, and until when nobody is asked because of them.
+    /// The number of rejections since a feeder last sent anything. They delay requests until `rests_until`.
     refusals: u64,
     rests_until: Millis,
-    /// Until when this replica counts as one that lacks what its leader's log holds no more.
+    /// Until this time, the replica is considered to need entries that the leader's log no longer has.
     lacks_until: Millis,
-    /// When a better feeder is looked for again, and how often that was in vain.
+    /// The earliest time to look for a better feeder again. `in_vain` counts the failed attempts.
     better_from: Millis,
     in_vain: u32,
-    /// Who fed something else than what this replica has, and where.
+    /// The last feeder whose data differed from this replica's, and the index of the difference.
     pub(crate) diverged: Option<(NodeId, u64)>,
 }
 
-/// What becomes of a batch.
+/// How to handle a batch.
 #[derive(Debug)]
 pub(crate) enum Fit {
-    /// Give this to raft.
+    /// Pass this append to Raft.
     Step(Box<Message>),
-    /// It does not follow on what is here.
+    /// The batch does not continue the local log.
     Gap,
-    /// It contradicts what is committed here, at this index.
+    /// The batch contradicts a locally committed entry at this index.
     Diverged(u64),
-    /// Its numbers make no sense.
+    /// The batch's indexes or terms are invalid.
     Nonsense,
 }
 
 impl Follower {
-    /// `first_stream` never repeats on one disk.
+    /// `first_stream` must never repeat on one disk.
     pub(crate) fn new(me: NodeId, seed: u64, first_stream: u64) -> Follower {
         Follower {
             me,
@@ -114,35 +116,36 @@ impl Follower {
         }
     }
 
-    /// Who can be asked now.
+    /// Replaces the set of possible feeders.
     pub(crate) fn peers(&mut self, answering: &[NodeId], suspected: &[NodeId]) {
         let all =
             suspected.iter().map(|peer| (*peer, true)).chain(answering.iter().map(|peer| (*peer, false)));
         self.peers = all.filter(|(peer, _)| *peer != self.me).collect();
     }
 
-    /// Who feeds this replica, once it has said something.
+    /// The feeder, its latest status and when that arrived. `None` before its first message.
     pub(crate) fn fed(&self) -> Option<(NodeId, News, Millis)> {
         let source = self.source.as_ref()?;
         source.news.map(|news| (source.feeder, news, source.heard))
     }
 
-    /// Who feeds this replica or was asked to, and under which stream.
+    /// The current or requested feeder, and the stream ID.
     pub(crate) fn stream(&self) -> Option<(NodeId, u64)> {
         self.source.map(|source| (source.feeder, source.stream))
     }
 
-    /// Whether this feeder may feed on under this stream.
+    /// Whether these are the current feeder and stream.
     pub(crate) fn is_from(&self, feeder: NodeId, stream: u64) -> bool {
         self.stream() == Some((feeder, stream))
     }
 
-    /// Whether it feeds this replica: it must not be fed by it.
+    /// Whether `peer` is this replica's feeder. If so, it must not subscribe to this replica.
     pub(crate) fn feeds_us(&self, peer: NodeId) -> bool {
         self.source.is_some_and(|source| source.feeder == peer)
     }
 
-    /// Whether this replica's feeder has said nothing for too long: one that has fed, and answers gossip, may be busy.
+    /// Whether the feeder has timed out. One that has already sent data and responds to gossip may only be
+    /// busy, so it gets a longer timeout.
     pub(crate) fn is_silent(&self, now: Millis) -> bool {
         self.source.is_some_and(|source| {
             let may_be_busy = source.news.is_some() && self.peers.get(&source.feeder) == Some(&false);
@@ -151,11 +154,11 @@ impl Follower {
         })
     }
 
-    /// Leaves a feeder that says nothing or is not needed: whom to tell. Asks another if one is needed: whom, under which stream.
+    /// Leaves a feeder that is unresponsive or unnecessary, and picks a new one if needed. Returns the nodes to notify.
     pub(crate) fn look(&mut self, now: Millis, standing: Standing, voters: &[NodeId]) -> Look {
         self.led = standing.leader.or(self.led);
         let leader = self.led;
-        // Its leader has nothing for it but a state that is too big for a message.
+        // A member that needs a snapshot too large for one message gets it over a feed, like an observer.
         let standing = Standing { member: standing.member && !self.is_lacking(now), ..standing };
         self.follow_target(now, standing.applied);
         if self.fed().is_some() && self.better(leader, voters).next().is_none() {
@@ -163,7 +166,8 @@ impl Follower {
         }
         let moves = self.could_do_better(now, leader, voters);
         if moves {
-            // A voter may only be a moment behind; one that is full stays so for long.
+            // Exponential backoff: a voter may be behind only briefly, but one at its subscriber limit stays
+            // so for long.
             let wait_ms = (timing::FEED_SETTLED_MS << self.in_vain.min(8)).min(timing::FEED_SHUN_MS);
             self.better_from = Millis(now.0 + wait_ms);
             self.in_vain += 1;
@@ -172,7 +176,7 @@ impl Follower {
         let rest_ms = self.to_leave(now, standing).or(moves.then_some(timing::FEED_RETRY_MS));
         let left = rest_ms.map(|rest_ms| self.leave(now, rest_ms));
         let left = left.flatten();
-        // Others are a moment behind, and soon no more: until then nobody that looked for better comes to hang on the leader.
+        // Other feeders may be briefly behind. Until they catch up, do not fall back to the leader.
         if moves && let Some(leader) = leader {
             self.not_before.insert(leader, Millis(now.0 + timing::FEED_REST_MS));
         }
@@ -180,12 +184,13 @@ impl Follower {
         Look { left, asked: asks.then(|| self.ask(now, voters, leader)).flatten() }
     }
 
-    /// The leader says that its log holds no more what comes next here. It says so again until it does.
+    /// Records that the leader's log no longer has the next entry that this replica needs. The leader repeats
+    /// the notice for as long as that is true.
     pub(crate) fn lacks(&mut self, now: Millis) {
         self.lacks_until = Millis(now.0 + timing::FEED_LACKS_MS);
     }
 
-    /// Whether it said so a moment ago.
+    /// Whether the leader sent such a notice recently.
     pub(crate) fn is_lacking(&self, now: Millis) -> bool {
         now < self.lacks_until
     }
@@ -196,13 +201,14 @@ impl Follower {
         source.target = source.target.filter(|(commit, _)| applied < *commit).or(Some((news.commit, now)));
     }
 
-    /// Whether this replica has not come for long to what its feeder had: who is fed by it would be as far behind.
+    /// Whether this replica has been behind its feeder for too long. Its own subscribers would be just as far behind.
     pub(crate) fn lags(&self, now: Millis) -> bool {
         let target = self.source.and_then(|source| source.target);
         target.is_some_and(|(_, since)| now.since(since) >= timing::FEED_LAG_MS)
     }
 
-    /// Voters that say nothing must not keep an observer from asking others, however many they are.
+    /// Records unresponsive feeders, so that any number of silent voters cannot keep an observer from trying
+    /// other nodes.
     fn remember_silence(&mut self, now: Millis) {
         if let Some(source) = self.source.filter(|_| self.is_silent(now)) {
             self.silent.insert(source.feeder, Millis(now.0 + timing::FEED_SILENT_MS));
@@ -210,7 +216,7 @@ impl Follower {
         self.silent.retain(|_, until| *until > now);
     }
 
-    /// For how long a feeder that is left now is not asked again.
+    /// If the feeder should be left now, returns how long to wait before trying it again.
     fn to_leave(&self, now: Millis, standing: Standing) -> Option<u64> {
         let source = self.source.as_ref()?;
         let hears = standing.member && standing.silent_ms < timing::FEED_SILENCE_MS;
@@ -226,10 +232,11 @@ impl Follower {
         }
     }
 
-    /// Somebody feeds for a while now though another would be better, and that one can be asked.
+    /// Whether the feed has run for a while, and a better feeder is available.
     fn could_do_better(&self, now: Millis, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
         let Some(source) = &self.source else { return false };
-        // Not all that joined together: who has left its feeder can feed nobody else for a moment.
+        // Add jitter, so that nodes that joined together do not switch together: a node that has left its
+        // feeder briefly cannot feed others.
         let later_ms = crate::replica::mix(self.seed ^ self.streams) % timing::FEED_SETTLED_MS;
         let settled =
             now.since(source.began) >= timing::FEED_SETTLED_MS + later_ms && now >= self.better_from;
@@ -238,9 +245,10 @@ impl Follower {
         settled && self.better(leader, voters).any(|peer| answers(peer) && !rests(peer))
     }
 
-    /// The voters that are to be asked instead of whoever feeds: those that do not lead, if that is the leader, or far from the voters. One feed
-    /// between is no reason: voters have few places. Another voter is one, where a single observer has room for all others: then all are to
-    /// hang on the first.
+    /// The non-leader voters that would be better than the current feeder. Any of them is better than the
+    /// leader, or than a feeder more than one hop from a voter. One hop is no reason to switch, because
+    /// voters have few subscriber slots. If the feeder is a voter and a single observer could serve all
+    /// others, voters with a lower ID are better, so that all feeds start at the first voter.
     fn better(&self, leader: Option<NodeId>, voters: &[NodeId]) -> impl Iterator<Item = NodeId> {
         let far = |source: &Source| source.news.is_some_and(|news| news.hops > 1);
         let any = self.source.is_some_and(|source| Some(source.feeder) == leader || far(&source));
@@ -258,9 +266,9 @@ impl Follower {
         Some((source.feeder, source.stream))
     }
 
-    /// The best of those that may be asked: whom a voter feeds, voters, other observers, the leader, then the suspected and the silent; among
-    /// equals by chance. But all ask the same voter first: it names the one that it feeds, so that another voter feeds nobody, and writes wait
-    /// for no feed.
+    /// Picks the best available feeder, in this order: subscribers suggested by a voter, voters, other observers, the
+    /// leader, and suspected or silent nodes. Ties are broken randomly, except that all nodes try the same voter first.
+    /// That voter redirects them to its subscriber, so another voter has no feeds and writes are not delayed by one.
     fn ask(&mut self, now: Millis, voters: &[NodeId], leader: Option<NodeId>) -> Option<(NodeId, u64)> {
         self.not_before.retain(|_, at| *at > now);
         if self.rests_until > now {
@@ -297,7 +305,7 @@ impl Follower {
         Some((feeder, self.streams))
     }
 
-    /// The feeder said something.
+    /// Records a message from the feeder.
     pub(crate) fn heard(&mut self, now: Millis, news: News) {
         let Some(source) = &mut self.source else { return };
         source.heard = now;
@@ -311,21 +319,22 @@ impl Follower {
         };
     }
 
-    /// A piece of a state came: its feeder is not left for a better one meanwhile, or all that was taken would be for nothing.
+    /// Records a snapshot chunk. This postpones switching to a better feeder, which would discard the received chunks.
     pub(crate) fn takes_state(&mut self, now: Millis) {
         if let Some(source) = &mut self.source {
             source.began = now;
         }
     }
 
-    /// A batch came that raft takes.
+    /// Counts the bytes of a batch that is passed to Raft.
     pub(crate) fn took(&mut self, bytes: u64) {
         if let Some(source) = &mut self.source {
             source.since_bytes += bytes;
         }
     }
 
-    /// Whom to tell now, under which stream, that a batch is durable here. Not of each: the feeder counts bytes, and whether it is heard.
+    /// The feeder and stream to send an acknowledgement to, if one is due. Not every batch is acknowledged:
+    /// the feeder needs acknowledgements only for flow control and liveness.
     pub(crate) fn acknowledges(&mut self, now: Millis) -> Option<(NodeId, u64)> {
         let source = self.source.as_mut()?;
         let late = now.since(source.acknowledged) >= timing::FEED_ACK_MS;
@@ -336,7 +345,7 @@ impl Follower {
         Some((source.feeder, source.stream))
     }
 
-    /// The feeder refused; who is asked next may be one that it names.
+    /// Handles a rejection by the feeder, and records the other feeders that it suggests.
     pub(crate) fn refused(&mut self, now: Millis, reason: Reason, others: Vec<NodeId>) {
         let rest_ms = match reason {
             Reason::Behind => timing::FEED_RETRY_MS,
@@ -345,7 +354,7 @@ impl Follower {
         };
         self.refused_by = self.source.map(|source| source.feeder);
         self.hinted = others.into_iter().take(limits::FEED_HINTS).collect();
-        // While nobody has a place, or what is wanted, all who want a feed must not ask all others without end.
+        // Back off, so that nodes do not keep polling each other while no feeder has a free slot or the needed entries.
         self.refusals += 1;
         if self.refusals.is_multiple_of(limits::FEED_REFUSALS) {
             let turns = self.refusals / limits::FEED_REFUSALS;
@@ -354,26 +363,26 @@ impl Follower {
         self.leave(now, rest_ms);
     }
 
-    /// The feeder and this replica are not the same at `index`: nothing more from there, for long.
+    /// Records that the feeder's state differs from this replica's at `index`, and avoids that feeder for a long time.
     pub(crate) fn differs(&mut self, now: Millis, index: u64) -> Option<(NodeId, u64)> {
         let left = self.leave(now, timing::FEED_SHUN_MS)?;
         self.diverged = Some((left.0, index));
         Some(left)
     }
 
-    /// What the feeder sends cannot be used: nothing more from there, for long.
+    /// Leaves a feeder that sent unusable data, and avoids it for a long time.
     pub(crate) fn shun(&mut self, now: Millis) -> Option<(NodeId, u64)> {
         self.leave(now, timing::FEED_SHUN_MS)
     }
 
-    /// What the feeder's state was after an entry of its own.
+    /// Records the feeder's state hash at `index`, to compare once that entry is applied.
     pub(crate) fn expect(&mut self, index: u64, hash: [u8; 32]) {
         if self.expected.len() < EXPECTED {
             self.expected.push_back((index, hash));
         }
     }
 
-    /// Whether the state after an applied entry is what the feeder's was, as far as that is known.
+    /// Whether the state hash at an applied index matches the feeder's. True if the feeder's is unknown.
     pub(crate) fn agrees(&mut self, index: u64, hash: [u8; 32]) -> bool {
         while let Some((expected, theirs)) = self.expected.front().copied()
             && expected <= index
@@ -387,22 +396,22 @@ impl Follower {
     }
 }
 
-/// What `look` found.
+/// The result of `look`.
 #[derive(Debug)]
 pub(crate) struct Look {
-    /// Tell it, under this stream, that it need not feed.
+    /// The feeder and stream to send `Leave` to.
     pub(crate) left: Option<(NodeId, u64)>,
-    /// Ask it, under this stream.
+    /// The feeder and stream to send `Subscribe` to.
     pub(crate) asked: Option<(NodeId, u64)>,
 }
 
-/// Whether a replica without a feed wants one. Who votes or learns hears its leader; only a long silence says otherwise.
+/// Whether a replica without a feed needs one. A voter or learner does only if the leader has been silent for long.
 fn needs(standing: Standing, had_one: bool) -> bool {
     let patience_ms = if had_one { timing::FEED_SILENCE_MS } else { timing::FEED_PATIENCE_MS };
     !standing.leads && (!standing.member || standing.silent_ms >= patience_ms)
 }
 
-/// What becomes of a batch at a replica whose log is `log` and whose term is `term`.
+/// Decides how to handle a batch, given the replica's log and term.
 pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fit {
     if !batch.is_sound() || batch.is_news() {
         return Fit::Nonsense;
@@ -414,7 +423,7 @@ pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fi
     if planted!(StaleFeedWithGap) && index > log.last_index() {
         (index, anchor_term) = (log.last_index(), log.last_term());
     }
-    // What is committed here is not looked at again, but for the last of it.
+    // Skip entries that are already committed locally, and check only the last of them.
     let known = (log.committed.saturating_sub(index) as usize).min(batch.entries.len());
     if known > 0 {
         (index, anchor_term) = (index + known as u64, batch.entries[known - 1].term);
@@ -426,7 +435,7 @@ pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fi
     if ours != anchor_term {
         return match (index > log.committed, ours) {
             (true, _) => Fit::Gap,
-            // Covered by a snapshot: older than anything that can still differ.
+            // The entry is covered by a snapshot, so it is older than anything that can still differ.
             (false, 0) => step(append(me, term, (index, anchor_term), commit, Vec::new())),
             (false, _) => Fit::Diverged(index),
         };
@@ -440,7 +449,7 @@ fn step(message: Message) -> Fit {
     Fit::Step(Box::new(message))
 }
 
-/// The append that a fed batch is for raft.
+/// Builds the Raft append message for a feed batch.
 pub(crate) fn append(
     me: u64,
     term: u64,
@@ -462,7 +471,7 @@ pub(crate) fn append(
 }
 
 impl Place {
-    /// Whether two ends could be one at this place, by their hashes.
+    /// Whether the other side's hash at this position matches or is unknown.
     pub(crate) fn may_be(&self, theirs: Option<[u8; 32]>) -> bool {
         theirs.is_none_or(|theirs| theirs == self.hash)
     }

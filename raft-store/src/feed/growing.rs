@@ -10,25 +10,26 @@ use crate::snapshot::{Decoder, SnapshotError};
 use crate::state::State;
 use crate::state::objects::Objects;
 
-/// The state, as far as it came.
+/// A partially received snapshot.
 pub(crate) struct Growing {
     from: NodeId,
     stream: u64,
-    /// Index and term of the last entry in it.
+    /// The index and term of the snapshot's last entry.
     place: (u64, u64),
     /// The feeder's term.
     term: u64,
-    /// Came and not taken.
+    /// Chunks that were received but not written yet.
     waiting: VecDeque<Vec<u8>>,
     taken: u64,
     bytes: u64,
-    /// How many there are, once the last came.
+    /// The total number of chunks, known once the last one has arrived.
     pieces: Option<u64>,
     decoder: Decoder,
 }
 
 impl Growing {
-    /// At one who has `objects` so far.
+    /// Starts a transfer. `objects` are the receiver's current objects, which share memory with equal ones in
+    /// the snapshot.
     pub(crate) fn new(from: NodeId, stream: u64, place: (u64, u64), objects: Objects) -> Growing {
         Growing {
             from,
@@ -43,12 +44,12 @@ impl Growing {
         }
     }
 
-    /// Whose it is, and under which stream.
+    /// The feeder and stream ID.
     pub(crate) fn source(&self) -> (NodeId, u64) {
         (self.from, self.stream)
     }
 
-    /// Index and term of the last entry in it.
+    /// The index and term of the snapshot's last entry.
     pub(crate) fn place(&self) -> (u64, u64) {
         self.place
     }
@@ -58,12 +59,12 @@ impl Growing {
         self.term
     }
 
-    /// How many pieces were taken.
+    /// The number of chunks written and decoded.
     pub(crate) fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// A piece came. What the feeder is to be told at once: nothing if it waits to be taken.
+    /// Receives a chunk. Returns the response to send immediately if it is a duplicate or out of order.
     pub(crate) fn offer(&mut self, piece: Piece) -> Option<Want> {
         let next = self.taken + self.waiting.len() as u64;
         self.term = self.term.max(piece.news.term);
@@ -79,7 +80,7 @@ impl Growing {
         }
     }
 
-    /// The next piece to be written.
+    /// The next chunk to write.
     pub(crate) fn next(&mut self) -> Option<Vec<u8>> {
         self.waiting.pop_front()
     }
@@ -88,24 +89,24 @@ impl Growing {
         !self.waiting.is_empty()
     }
 
-    /// Takes a piece that was written.
+    /// Decodes a chunk that has been written to disk.
     pub(crate) fn take(&mut self, data: &[u8]) {
         self.taken += 1;
         self.bytes += data.len() as u64;
         self.decoder.take(data);
     }
 
-    /// Whether no state can come of it any more.
+    /// Whether the snapshot is already known to be invalid or too large.
     pub(crate) fn is_hopeless(&self) -> bool {
         self.decoder.error().is_some() || self.bytes > limits::SNAPSHOT_BYTES
     }
 
-    /// Whether all of it was taken.
+    /// Whether all chunks have been decoded.
     pub(crate) fn is_whole(&self) -> bool {
         self.pieces == Some(self.taken)
     }
 
-    /// The state, if that is what the pieces are.
+    /// Returns the decoded state, if the chunks form a valid snapshot.
     pub(crate) fn finish(self) -> Result<State, SnapshotError> {
         self.decoder.finish()
     }

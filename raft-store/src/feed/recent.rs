@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-/// Entries whose hash is remembered.
+/// The number of entries whose hash is kept.
 const KEPT: usize = 1_024;
 
-/// Hashes by index, without a gap.
+/// The hashes of consecutive indexes.
 #[derive(Default)]
 pub(crate) struct Recent {
     last: u64,
@@ -13,7 +13,7 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
-    /// The hash after the entry at `index`. A place that does not follow begins anew.
+    /// Records the hash after the entry at `index`. A non-consecutive index clears the earlier hashes.
     pub(crate) fn applied(&mut self, index: u64, hash: [u8; 32]) {
         if index != self.last + 1 {
             self.hashes.clear();

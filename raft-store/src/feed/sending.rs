@@ -11,23 +11,23 @@ use crate::snapshot::Encoder;
 use crate::state::State;
 use crate::{limits, timing};
 
-/// The state, as far as it is sent.
+/// A snapshot transfer in progress.
 pub(super) struct Sending {
     encoder: Encoder,
-    /// Index and term of the last entry in it.
+    /// The index and term of the snapshot's last entry.
     place: (u64, u64),
-    /// Encoded and not sent.
+    /// Bytes that are encoded but not sent yet.
     encoded: Vec<u8>,
-    /// Sent and not taken, and the number of the first of them.
+    /// Chunks that were sent but not acknowledged. `first` is the number of the oldest.
     under_way: VecDeque<Vec<u8>>,
     first: u64,
-    /// How many there are, once the last was cut.
+    /// The total number of chunks, known once the last one is encoded.
     pieces: Option<u64>,
-    /// When something was taken last.
+    /// When the receiver last made progress.
     moved: Millis,
-    /// The other end has nothing any more of what it had taken.
+    /// The receiver has lost chunks that it had acknowledged.
     lost: bool,
-    /// When what is under way was sent again, and how long until the next time.
+    /// The time of the last retransmission. `again_ms` is the delay before the next.
     repeated: Millis,
     again_ms: u64,
 }
@@ -48,12 +48,12 @@ impl Sending {
         }
     }
 
-    /// The last entry in it.
+    /// The index of the snapshot's last entry.
     pub(super) fn index(&self) -> u64 {
         self.place.0
     }
 
-    /// So many pieces were taken; or one came that does not follow on them.
+    /// Handles an acknowledgement of `pieces` chunks. `gap` means that the receiver got a chunk out of order.
     pub(super) fn took(&mut self, now: Millis, pieces: u64, gap: bool) {
         while self.first < pieces && self.under_way.pop_front().is_some() {
             self.first += 1;
@@ -61,14 +61,15 @@ impl Sending {
             self.again_ms = timing::FEED_PIECE_AGAIN_MS;
         }
         if gap && self.first == pieces {
-            // Not at every one that follows on what is missing.
+            // Retransmit soon, but not once for every chunk that follows the missing one.
             self.again_ms = self.again_ms.min(timing::FEED_AGAIN_MS);
         }
-        // Not what was said before the last ones were taken, and came late.
+        // Right after progress, a lower count may only be a delayed response.
         self.lost |= gap && pieces < self.first && now.since(self.moved) >= timing::FEED_PIECE_AGAIN_MS;
     }
 
-    /// Whether nothing came of it for too long: all of it was taken and is not installed, or nothing more is taken, or what was is gone.
+    /// Whether the transfer has failed: the complete snapshot was not installed in time, acknowledgements
+    /// have stopped, or the receiver has lost chunks.
     pub(super) fn is_stuck(&self, now: Millis) -> bool {
         let taken = self.pieces == Some(self.first);
         let most_ms = if taken { timing::FEED_INSTALL_MS } else { timing::FEED_STUCK_MS };
@@ -87,7 +88,7 @@ impl Sending {
         messages
     }
 
-    /// What should have been taken by now.
+    /// Retransmits the unacknowledged chunks if they have timed out.
     fn again(&mut self, now: Millis, news: News) -> Vec<Vec<u8>> {
         let wait_ms = self.again_ms;
         if self.under_way.is_empty() || now.since(self.moved.max(self.repeated)) < wait_ms {

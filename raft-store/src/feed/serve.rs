@@ -12,7 +12,7 @@ use crate::members::Members;
 use crate::storage::Memory;
 use crate::{limits, timing};
 
-/// What a feeder has.
+/// The replica's log and status, as the feeder needs them.
 pub(crate) struct Stock<'a> {
     pub(crate) log: &'a Memory,
     pub(crate) recent: &'a Recent,
@@ -20,47 +20,48 @@ pub(crate) struct Stock<'a> {
     pub(crate) news: News,
     pub(crate) leads: bool,
     pub(crate) votes: bool,
-    /// It hears of a leader, by raft or by few enough feeds: its news is news.
+    /// The replica is in contact with a leader, through Raft or few enough feeds, so its data is current.
     pub(crate) fresh: bool,
-    /// Who votes and learns: writes may wait for what one of them lacks.
+    /// The voters and learners. Writes may be waiting for one of them to catch up.
     pub(crate) members: &'a Members,
-    /// The other voters, whom it would name to somebody it refuses.
+    /// The other voters, to suggest to rejected subscribers.
     pub(crate) others: Vec<NodeId>,
-    /// Length of a state's pieces.
+    /// The size of a snapshot chunk.
     pub(crate) piece_bytes: usize,
 }
 
-/// Feeds take turns in so many parts: not all who are fed get to work at once.
+/// Subscribers are split into this many groups with staggered send times, so that they do not all work at once.
 const PARTS: usize = 4;
 
-/// One member that is fed.
+/// One subscriber's feed.
 struct Feeding {
     stream: u64,
-    /// Which one it is of all that there ever were.
+    /// A serial number, in order of subscription.
     number: usize,
     /// The next index to be sent.
     next: u64,
     acked: u64,
-    /// Ends and sizes of what is not acknowledged.
+    /// The last index and size of each unacknowledged batch.
     under_way: VecDeque<(u64, u64)>,
     said: Millis,
     heard: Millis,
-    /// When it lacked little last, and when what it has grew last or was all.
+    /// When the subscriber was last nearly caught up. `moved` is when it last made progress or had everything.
     near: Millis,
     moved: Millis,
-    /// It takes nothing of what it is offered.
+    /// The subscriber is making no progress.
     stuck: bool,
-    /// Its disk had no room for a state.
+    /// The subscriber's disk had no space for a snapshot.
     roomless: bool,
-    /// Entries up to here are not gathered first.
+    /// Entries up to this index are sent without the batching delay.
     hurried: u64,
-    /// A state is on its way.
+    /// The snapshot transfer in progress.
     state: Option<Sending>,
-    /// No state before this.
+    /// The earliest time to start a snapshot transfer.
     no_state_before: Millis,
-    /// It is being sent a state, or got one and has not come up to this index since: the log is kept for it.
+    /// Set from the start of a snapshot transfer until the subscriber reaches this index. The log is kept for
+    /// it meanwhile.
     behind: Option<u64>,
-    /// After which index it was last sent again, when, and how long until the next time.
+    /// The last retransmission: the index it followed, its time, and the delay before the next.
     again: (u64, Millis, u64),
 }
 
@@ -69,15 +70,15 @@ struct Feeding {
 pub(crate) struct Feeder {
     feeds: BTreeMap<NodeId, Feeding>,
     stale_since: Option<Millis>,
-    /// How many there ever were.
+    /// The total number of subscriptions so far.
     subscribed: usize,
-    /// When entries were sent last, to each part of the feeds.
+    /// When entries were last sent to each group of subscribers.
     fed: [Option<Millis>; PARTS],
-    /// When those that are gathered go.
+    /// When the entries that are held back for batching must be sent.
     due: Option<Millis>,
-    /// What those are told whose place somebody else has now.
+    /// Rejections to send to evicted subscribers.
     parting: Vec<Said>,
-    /// How far its news came, when it had some last.
+    /// This replica's last known hop count from a voter.
     hops: Option<u32>,
 }
 
@@ -88,33 +89,34 @@ pub(crate) struct Said {
     pub(crate) body: Body,
 }
 
-/// An encoded message, which may go to many.
+/// An encoded message, which several subscribers may share.
 type Body = Arc<Vec<u8>>;
 
-/// The batch that the last feed got, with its first and last index: others want the same one.
+/// The last encoded batch with its first and last index, cached because other subscribers need the same one.
 type Shared = Option<(u64, u64, Body)>;
 
 impl Feeder {
-    /// How many are fed.
+    /// The number of subscribers.
     pub(crate) fn feeds(&self) -> usize {
         self.feeds.len()
     }
 
-    /// How far its news comes, from `hops` if it has some. One moment without does not send everybody away: they hear that it knows of no leader,
-    /// and are told to go when that lasts.
+    /// The hop count to advertise: `hops`, or else the last known value. This keeps a brief loss of contact from
+    /// driving all subscribers away. They see that no leader is known, and are dropped only if that persists.
     pub(crate) fn comes_from(&mut self, hops: Option<u32>) -> u32 {
         self.hops = hops.or(self.hops);
         self.hops.unwrap_or(limits::FEED_HOPS)
     }
 
-    /// Whom somebody is to ask who is not fed here: for whom there is no place is sent on to those that are fed and have caught up with `applied`.
+    /// The feeders to suggest to a rejected node: if there is no free slot, the subscribers that have caught
+    /// up with `applied`; otherwise, or if none has, the voters.
     pub(crate) fn better(&self, reason: Reason, voters: &[NodeId], applied: u64) -> Vec<NodeId> {
         let fed = self.feeds.iter().filter(|(_, feed)| feed.has_caught_up(applied)).map(|(id, _)| *id);
         let fed: Vec<NodeId> = fed.take(limits::FEED_HINTS).collect();
         if reason == Reason::Full && !fed.is_empty() { fed } else { voters.to_vec() }
     }
 
-    /// Takes a subscription, or says why not.
+    /// Accepts a subscription, or returns the reason for rejecting it.
     pub(crate) fn subscribe(
         &mut self,
         now: Millis,
@@ -122,7 +124,8 @@ impl Feeder {
         (scope, place): (Scope, Place),
         stock: &Stock<'_>,
     ) -> Result<(), Reason> {
-        // What came twice or late: a stream is asked for once, and later ones have higher numbers. To begin anew would lose what is under way.
+        // Ignore duplicate and delayed requests: each stream is requested once, and stream IDs increase.
+        // Restarting the feed would lose the data in flight.
         if self.feeds.get(&from).is_some_and(|feed| feed.stream >= stream) {
             return Ok(());
         }
@@ -141,22 +144,23 @@ impl Feeder {
         }
     }
 
-    /// Who votes or learns always has one: perhaps nobody else that it reaches can feed it, and without it nothing is committed.
+    /// Finds a slot for a subscriber. A voter or learner always gets one: it may have no other reachable
+    /// feeder, and commits may depend on it.
     fn has_place(&mut self, now: Millis, asker: NodeId, stock: &Stock<'_>) -> bool {
         let is_free = self.feeds.len() < self.places(stock) || stock.members.contains(asker);
         is_free || self.take_place(now, stock)
     }
 
-    /// How many may be fed. Who votes or learns counts beside the others, as does who takes a state, which may last, and until it has come up
-    /// since can feed nobody.
+    /// The current subscriber limit. Voters and learners get extra slots. So do snapshot receivers, because a
+    /// transfer can take long and they cannot feed others until they catch up.
     fn places(&self, stock: &Stock<'_>) -> usize {
         let takes = |(id, feed): &(&NodeId, &Feeding)| feed.takes_state() && !stock.members.contains(**id);
         let members = self.feeds.keys().filter(|id| stock.members.contains(**id)).count();
         bound(stock) + members + self.feeds.iter().filter(takes).count().min(limits::FEED_STATES)
     }
 
-    /// Takes the place of one that lags, so that the slow do not keep everybody else out. One that is being sent a state, or waits for its
-    /// turn, does not lag, unless its disk had no room.
+    /// Evicts a lagging subscriber, so that slow nodes do not lock out all others. One that is receiving or
+    /// waiting for a snapshot does not count as lagging, unless its disk had no space.
     fn take_place(&mut self, now: Millis, stock: &Stock<'_>) -> bool {
         let lags = |(id, feed): &(&NodeId, &Feeding)| {
             let late = feed.roomless || now.since(feed.near) >= timing::FEED_HELD_MS;
@@ -170,7 +174,7 @@ impl Feeder {
         true
     }
 
-    /// What a fed member says that it has.
+    /// Handles a subscriber's acknowledgement.
     pub(crate) fn acknowledged(
         &mut self,
         now: Millis,
@@ -198,14 +202,14 @@ impl Feeder {
         }
     }
 
-    /// Whether this is a feed's: a member that says "no more" is forgotten.
+    /// Removes a subscriber that has left, if the stream ID matches.
     pub(crate) fn left(&mut self, from: NodeId, stream: u64) {
         if self.feeds.get(&from).is_some_and(|feed| feed.stream == stream) {
             self.feeds.remove(&from);
         }
     }
 
-    /// What a member that is sent a state says of its pieces.
+    /// Handles a subscriber's response to snapshot chunks.
     pub(crate) fn took(
         &mut self,
         now: Millis,
@@ -228,25 +232,25 @@ impl Feeder {
         }
     }
 
-    /// A read of a fed member's waits for this index.
+    /// Records that a read on a subscriber is waiting for this index.
     pub(crate) fn hurry(&mut self, from: NodeId, stream: u64, index: u64) {
         if let Some(feed) = self.feeds.get_mut(&from).filter(|feed| feed.stream == stream) {
             feed.hurried = feed.hurried.max(index);
         }
     }
 
-    /// The indexes from which the log has to go on holding entries, as far as there is memory for it: one for each feed.
+    /// For each subscriber, the first index that the log should keep, memory permitting.
     pub(crate) fn needs(&self) -> impl Iterator<Item = u64> + '_ {
         self.feeds.values().map(|feed| feed.state.as_ref().map_or(feed.acked, Sending::index) + 1)
     }
 
-    /// When there is something to be sent that is still held back.
+    /// When the entries that are held back for batching must be sent.
     pub(crate) fn due(&self) -> Option<Millis> {
         self.due.filter(|_| !self.feeds.is_empty())
     }
 
-    /// All that is to be sent now. Entries are gathered for a moment and go to many at once: each batch costs each of them a message and a
-    /// sync.
+    /// Returns all messages to send now. Entries are batched briefly and sent to many subscribers at once,
+    /// because each batch costs every subscriber a message and a sync.
     pub(crate) fn pump(&mut self, now: Millis, stock: &Stock<'_>) -> Vec<Said> {
         self.feeds.values_mut().for_each(|feed| feed.look(now, stock));
         let mut said = self.shed(now, stock);
@@ -284,9 +288,10 @@ impl Feeder {
         said
     }
 
-    /// Ends the feeds of who is not heard any more, those beyond the bound, and all when the news is old.
+    /// Drops subscribers that timed out or exceed the limit, and all of them if this replica is stale.
     fn shed(&mut self, now: Millis, stock: &Stock<'_>) -> Vec<Said> {
-        // Who takes a state writes it down as it comes, and may be silent for as long as its disk stalls: that is judged by the state.
+        // A snapshot receiver writes chunks as they arrive, and is silent while its disk stalls. The transfer
+        // has its own timeout.
         self.feeds.retain(|_, feed| feed.state.is_some() || now.since(feed.heard) < timing::FEED_LOST_MS);
         self.stale_since = match stock.fresh {
             true => None,
@@ -299,12 +304,13 @@ impl Feeder {
         if surplus == 0 {
             return said;
         }
-        // Not who takes a state: it would have to begin anew elsewhere. It goes when it has come up since.
+        // Keep snapshot receivers until they catch up, because they would have to start over elsewhere.
         let may_go =
             |(id, feed): &(&NodeId, &Feeding)| stale || !(feed.takes_state() || stock.members.contains(**id));
         let ranked = |(id, feed): (&NodeId, &Feeding)| (feed.rank(stock.applied.index), *id);
         let mut going: Vec<_> = self.feeds.iter().filter(may_go).map(ranked).collect();
-        // Those that have caught up are of use to those that are sent away, and are named to them; who is fed for longest feeds most.
+        // Prefer to keep caught-up subscribers, which can serve the evicted ones and are suggested to them.
+        // The oldest subscribers feed the most nodes.
         going.sort_unstable();
         let going = going.into_iter().rev().take(surplus);
         let gone: Vec<_> = going.filter_map(|(_, id)| Some((id, self.feeds.remove(&id)?))).collect();
@@ -322,7 +328,7 @@ impl Feeding {
             next: acked + 1,
             acked,
             under_way: VecDeque::new(),
-            // The first word comes at once.
+            // Zero, so that the first message is sent immediately.
             said: Millis(0),
             heard: now,
             near: now,
@@ -337,18 +343,18 @@ impl Feeding {
         }
     }
 
-    /// It is being sent a state, or has not come up since.
+    /// Whether the subscriber is receiving a snapshot, or has not caught up since it received one.
     fn takes_state(&self) -> bool {
         self.state.is_some() || self.behind.is_some()
     }
 
-    /// Whether others can be sent to it.
+    /// Whether other nodes can be redirected to this subscriber.
     fn has_caught_up(&self, applied: u64) -> bool {
         let near = self.acked > 0 && self.acked + limits::FEED_LACKS >= applied;
         near && !self.takes_state() && !self.stuck
     }
 
-    /// Its place among those that are kept: those that have caught up first, in the order of their coming, then by what they have.
+    /// The sort key for keeping subscribers: caught-up ones first, oldest first, then the others by their progress.
     fn rank(&self, applied: u64) -> (bool, u64) {
         match self.has_caught_up(applied) {
             true => (false, self.number as u64),
@@ -356,7 +362,7 @@ impl Feeding {
         }
     }
 
-    /// What it is told that is fed no more.
+    /// The rejection message that ends this feed.
     fn refused(&self, to: NodeId, reason: Reason, others: &[NodeId]) -> Said {
         let refused = Feed::Refused { reason, others: others.to_vec() };
         Said { to, stream: self.stream, body: Arc::new(encode(&refused)) }
@@ -366,7 +372,8 @@ impl Feeding {
         self.under_way.iter().map(|(_, bytes)| bytes).sum::<u64>() < limits::FEED_CREDIT_BYTES
     }
 
-    /// Goes back to what follows `index`, not at every batch that did not fit.
+    /// Resumes sending after `index`. Retransmissions from the same index back off, because several batches
+    /// may be rejected.
     fn send_again(&mut self, now: Millis, index: u64) {
         let (after, at, wait_ms) = self.again;
         if after == index && now.since(at) < wait_ms {
@@ -378,7 +385,7 @@ impl Feeding {
         self.under_way.clear();
     }
 
-    /// Gives up a state of which nothing comes, and notices who has caught up.
+    /// Cancels a stalled snapshot transfer, and tracks whether the subscriber has caught up.
     fn look(&mut self, now: Millis, stock: &Stock<'_>) {
         if self.state.as_ref().is_some_and(|state| state.is_stuck(now)) {
             self.begin_anew(now);
@@ -388,7 +395,7 @@ impl Feeding {
         if self.acked >= stock.applied.index {
             self.moved = now;
         }
-        // One whose disk is full hears all, and takes nothing.
+        // A subscriber with a full disk keeps responding, but stores nothing.
         let takes = now.since(self.moved) < timing::FEED_LAG_MS;
         if sent_a_state || (!lacks && takes && self.acked + limits::FEED_LACKS >= stock.applied.index) {
             self.near = now;
@@ -400,7 +407,7 @@ impl Feeding {
         }
     }
 
-    /// Forgets the state that was on its way.
+    /// Cancels the snapshot transfer. The next one starts no earlier than `not_before`.
     fn begin_anew(&mut self, not_before: Millis) {
         self.state = None;
         self.behind = None;
@@ -413,7 +420,7 @@ impl Feeding {
         self.state.is_none() && self.next <= offered(stock) && self.has_room() && !self.lacks(stock)
     }
 
-    /// The entries that follow, as long as they are here and there is room under way.
+    /// Builds the next batches, as far as the log has the entries and flow control allows.
     fn batches(&mut self, stock: &Stock<'_>, shared: &mut Shared) -> Vec<Body> {
         let mut out = Vec::new();
         while self.state.is_none() && self.has_room() && self.next <= offered(stock) {
@@ -425,7 +432,7 @@ impl Feeding {
         out
     }
 
-    /// Whether the log has forgotten what comes next.
+    /// Whether the entries that the subscriber needs next have been compacted away.
     fn lacks(&self, stock: &Stock<'_>) -> bool {
         self.state.is_none() && self.next <= stock.applied.index && stock.log.term_of(self.next - 1).is_none()
     }
@@ -438,7 +445,7 @@ impl Feeding {
         self.state = Some(state);
     }
 
-    /// A batch without entries: what was sent before shows to be missing if it is.
+    /// A heartbeat: an empty batch, which also reveals whether earlier batches were lost.
     fn beat(&self, stock: &Stock<'_>) -> Body {
         let last = self.next - 1;
         let known = self.state.is_none() && last <= stock.applied.index;
@@ -448,13 +455,13 @@ impl Feeding {
     }
 }
 
-/// When a part of the feeds may be sent entries again that was last at `fed`: the parts' times lie between each other's.
+/// The next send time of a subscriber group that was last served at `fed`. The groups' times are evenly staggered.
 fn turn(part: usize, fed: Option<Millis>) -> Millis {
     let (whole, offset) = (timing::FEED_GATHER_MS, part as u64 * timing::FEED_GATHER_MS / PARTS as u64);
     fed.map_or(Millis(0), |fed| Millis((fed.0 + whole - offset) / whole * whole + offset))
 }
 
-/// How many may be fed.
+/// The base subscriber limit for this replica's role.
 fn bound(stock: &Stock<'_>) -> usize {
     match () {
         () if !stock.leads && !stock.votes => limits::FEEDS,
@@ -464,13 +471,14 @@ fn bound(stock: &Stock<'_>) -> usize {
     }
 }
 
-/// Whether this replica has what the asker has, or is about to: under writes one is a moment behind another, and what its log holds under the
-/// same term will apply. A lower index alone says nothing: the asker may have what was lost here.
+/// Whether this replica has applied the subscriber's position, or soon will. Under write load, replicas are
+/// briefly behind each other, and a log entry with the same index and term will be applied. The index alone
+/// is not enough: the subscriber may have entries that were lost here.
 fn has(place: &Place, stock: &Stock<'_>) -> bool {
     place.index <= stock.applied.index || stock.log.term_of(place.index) == Some(place.term)
 }
 
-/// Whether the place is known not to be one of ours.
+/// Whether the subscriber's position is known to conflict with the local term or hash at that index.
 fn differs(place: &Place, stock: &Stock<'_>) -> bool {
     let term = stock.log.term_of(place.index);
     let last = (place.index == stock.applied.index).then_some(stock.applied.hash);
@@ -478,12 +486,12 @@ fn differs(place: &Place, stock: &Stock<'_>) -> bool {
     place.index > 0 && (term.is_some_and(|term| term != place.term) || !place.may_be(hash))
 }
 
-/// The last index that is fed: what is applied here.
+/// The last index that may be sent: the applied index.
 fn offered(stock: &Stock<'_>) -> u64 {
     if planted!(StaleFeedUncommitted) { stock.log.last_index_held() } else { stock.applied.index }
 }
 
-/// The batch that begins at `next`, and its end; `None` if the log has forgotten what it needs.
+/// The encoded batch that starts at `next`, and its last index. `None` if the entries have been compacted away.
 fn batch(stock: &Stock<'_>, next: u64, shared: &mut Shared) -> Option<(u64, Body)> {
     if let Some((_, end, body)) = shared.as_ref().filter(|(first, ..)| *first == next) {
         return Some((*end, body.clone()));

@@ -30,7 +30,7 @@ fn batch(after: (u64, u64), terms: &[u64]) -> Batch {
     Batch { news: news(end), after, entries: entries(terms), hash: None }
 }
 
-/// A log that begins after (10, 2), with entries of these terms.
+/// A log that starts after index 10, term 2, with entries of these terms.
 fn log(terms: &[u64], committed: u64) -> RaftLog<Memory> {
     let held = entries(terms).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
     let state = State { applied_index: 10, applied_term: 2, ..State::first(NodeId(9)) };
@@ -141,7 +141,7 @@ fn who_is_fed_by_another_voter_than_most_moves_but_not_to_one_that_said_nothing(
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
     follower.look(Millis(0), ALONE, &voters).asked.unwrap();
-    // The first voter says nothing to the question, and answers gossip all the while.
+    // The first voter ignores the subscription, but keeps responding to gossip.
     let next = follower.look(Millis(timing::FEED_SILENCE_MS), ALONE, &voters).asked.unwrap();
     assert_eq!(next.0, NodeId(3));
     let mut moved = None;
@@ -305,7 +305,7 @@ fn who_is_refused_by_all_does_not_ask_without_end() {
     let mut follower = follower();
     let mut asks = 0;
     for now in 1..=10_000 {
-        // Each is refused at once, by whoever has nothing either.
+        // Every request is rejected immediately, because the other nodes are behind too.
         while follower.look(Millis(now), ALONE, &[1, 2, 3].map(NodeId)).asked.is_some() {
             asks += 1;
             follower.refused(Millis(now), Reason::Behind, vec![]);
@@ -456,7 +456,7 @@ fn a_state_goes_in_pieces_of_which_few_are_under_way() {
             assert!(piece.is_sound() && piece.number < growing.taken() + limits::FEED_PIECES as u64);
             assert!(growing.offer(piece).is_none());
         }
-        // One is taken, then another may come.
+        // Acknowledging one chunk allows another to be sent.
         let data = growing.next().expect("one came");
         growing.take(&data);
         pieces += 1;

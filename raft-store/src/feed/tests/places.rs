@@ -38,7 +38,7 @@ fn who_lags_for_long_gives_its_place_to_somebody_who_asks() {
     };
     let fed = 100..100 + limits::LONE_VOTER_FEEDS as u64;
     fed.clone().for_each(|from| ask(&mut feeder, 1, from).unwrap());
-    // All are heard of all the while; one stays behind, the others have what there is.
+    // All subscribers keep acknowledging. One stays behind, and the others are up to date.
     for now in (0..timing::FEED_HELD_MS).step_by(1_000) {
         for from in fed.clone() {
             let has = if from == 100 { 12 } else { 10 + MANY };
@@ -100,7 +100,7 @@ fn a_feeder_that_votes_keeps_those_that_have_caught_up_and_sends_the_others_to_t
         }
         said(&mut feeder, 1, &store.stock(all));
         (120..140).for_each(|id| feeder.acknowledged(Millis(2), NodeId(id), 1, (all, true)));
-        // Of those that have caught up the first to come.
+        // The oldest of the caught-up subscribers are kept.
         let best: Vec<NodeId> = (120..120 + places as u64).map(NodeId).collect();
         let votes = Stock { leads, votes: true, others, ..store.stock(all) };
         let told = feeder.pump(Millis(2), &votes);
@@ -131,7 +131,7 @@ fn who_takes_a_state_keeps_nobody_else_from_a_voters_place() {
     assert!(pieces(&said(&mut feeder, 1, &voter())), "it is sent a state");
     assert_eq!(ask(&mut feeder, 2, 101, at(14, 3)), Ok(()), "one more");
     assert_eq!(ask(&mut feeder, 2, 102, at(14, 3)), Err(Reason::Full), "and no more");
-    // It has the state but not what was written meanwhile, which the log keeps for it as long as it is fed.
+    // The subscriber has the snapshot, but not the later entries. The log keeps those while it stays subscribed.
     feeder.acknowledged(Millis(9), NodeId(100), 1, (12, true));
     said(&mut feeder, 9, &voter());
     assert_eq!((feeder.feeds(), feeder.needs().min()), (2, Some(13)), "both are fed");
@@ -153,7 +153,7 @@ fn who_takes_nothing_of_the_little_that_it_lacks_is_named_to_nobody_and_loses_it
     ask(&mut feeder, 1, 100).unwrap();
     said(&mut feeder, 1, &voter());
     assert_eq!(feeder.better(Reason::Full, &[NodeId(2)], 14), [NodeId(100)], "it may be about to");
-    // Its disk is full: it hears all, and says each time that nothing follows on what it has.
+    // The subscriber's disk is full: it receives every batch, and reports a gap each time.
     let mut now = 0;
     while now < timing::FEED_LAG_MS + timing::FEED_HELD_MS {
         assert_eq!(ask(&mut feeder, now, 9), Err(Reason::Full), "after {now} ms");

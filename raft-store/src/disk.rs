@@ -5,49 +5,53 @@
 
 use std::io;
 
-/// Bytes that a disk writes as one, at least: while some are written, those of other sectors are not at risk.
+/// The smallest unit that a disk writes. Writing one sector does not put other sectors at risk.
 pub(crate) const SECTOR: usize = 512;
 
 /// A flat directory of files.
 pub trait Disk: Sync {
     /// All file names, in any order.
     fn list(&self) -> Result<Vec<String>, DiskError>;
-    /// Makes a new file of `zeros` zero bytes, really written, not a hole. Fails if the name exists.
+    /// Creates a file of `zeros` zero bytes, which are really written, so it is not sparse. Fails if the name exists.
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError>;
-    /// The whole file.
+    /// Reads the whole file.
     fn read(&self, name: &str) -> Result<Vec<u8>, DiskError>;
-    /// The whole file as the disk has it: after a sync that failed a cache may have something else. What was written since the last sync is not judged.
+    /// Reads the whole file from the disk itself, because the cache may differ after a failed sync. The
+    /// result is unspecified for data written since the last sync.
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError>;
     /// The file's length.
     fn length(&self, name: &str) -> Result<u64, DiskError>;
-    /// Reads from an offset on, and answers how many bytes there were: fewer than asked for only at the file's end.
+    /// Reads at an offset and returns the number of bytes read, which is less than requested only at the end
+    /// of the file.
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError>;
     /// Writes at an offset within or at the end of the file. Not durable before `sync`.
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
-    /// Writes whole sectors at an offset within the file and makes them durable, with all that was written to it before.
+    /// Writes whole sectors at an offset within the file and makes them durable, along with all earlier
+    /// writes to the file.
     fn write_through(&mut self, name: &str, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         self.write_at(name, offset, sectors)?;
         self.sync(name)
     }
-    /// Begins that, if the disk can do it while its caller goes on, and `sync` of this file waits for it. What goes wrong, either says.
+    /// Starts a `write_through` in the background, if the disk supports that. A `sync` of this file waits for
+    /// it. Either call may report its error.
     fn begin_write_through(&mut self, name: &str, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         self.write_at(name, offset, sectors)
     }
     /// Makes the file's bytes and length durable (fdatasync).
     fn sync(&mut self, name: &str) -> Result<(), DiskError>;
-    /// Cuts the file to a length. Not durable before `sync`.
+    /// Truncates the file. Not durable before `sync`.
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError>;
-    /// Renames, replacing what stands there. Not durable before `sync_dir`.
+    /// Renames a file, replacing any file at `to`. Not durable before `sync_dir`.
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError>;
-    /// Removes. Not durable before `sync_dir`.
+    /// Removes a file. Not durable before `sync_dir`.
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
-    /// Bytes that may still be written, as far as that is known: others write too.
+    /// The free space in bytes. This is an estimate, because other programs write to the disk too.
     fn room(&self) -> Result<u64, DiskError>;
-    /// Makes names durable.
+    /// Makes created, renamed and removed file names durable.
     fn sync_dir(&mut self) -> Result<(), DiskError>;
 }
 
-/// A file of a disk, read from an offset on.
+/// Reads a file on a `Disk` sequentially, starting at an offset.
 pub(crate) struct DiskReader<'a, D> {
     disk: &'a D,
     name: &'a str,
@@ -72,21 +76,21 @@ impl<D: Disk> io::Read for DiskReader<'_, D> {
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} of {file} failed: {source}{}", hint(source))]
 pub struct DiskError {
-    /// What was tried.
+    /// The failed operation.
     pub operation: &'static str,
-    /// On which file.
+    /// The file's name.
     pub file: String,
-    /// What the system said.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
 impl DiskError {
-    /// Names the operation and file of a failure.
+    /// Creates an error for this operation and file.
     pub fn new(operation: &'static str, file: &str, source: io::Error) -> DiskError {
         DiskError { operation, file: file.to_owned(), source }
     }
 
-    /// Whether the disk is full (or a quota is used up): the one failure that making room cures.
+    /// Whether the disk is full or a quota is exceeded. This is the only failure that freeing space fixes.
     pub fn is_full(&self) -> bool {
         matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }

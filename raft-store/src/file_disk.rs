@@ -30,15 +30,15 @@ pub struct FileDisk {
 /// A directory that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
-    /// It can be neither found nor made, or its lock file cannot be opened.
+    /// The directory cannot be found or created, or its lock file cannot be opened.
     #[error("cannot open the store directory {directory}: {source}")]
     Directory {
         /// The directory.
         directory: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Another process holds it.
+    /// Another process holds the directory's lock.
     #[error(
         "the store directory {directory} is in use by another process; stop the other agent, or give this one its own --data"
     )]
@@ -49,7 +49,7 @@ pub enum FileDiskError {
 }
 
 impl FileDisk {
-    /// Opens, making it if need be, and locks a directory.
+    /// Opens and locks a directory, creating it if necessary.
     pub fn open(directory: &Path) -> Result<FileDisk, FileDiskError> {
         let failed = |source| FileDiskError::Directory { directory: directory.to_owned(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
@@ -78,7 +78,7 @@ impl FileDisk {
         Ok(&self.open[name])
     }
 
-    /// What the name stands for is no longer that file.
+    /// Closes the cached descriptors, because the name is about to stop referring to this file.
     fn close(&mut self, name: &str) {
         self.open.remove(name);
         self.writes.forget(name);
@@ -128,7 +128,7 @@ impl Disk for FileDisk {
         let failed = |e| DiskError::new("creation", name, e);
         let file = options().create_new(true).open(self.path(name)).map_err(failed)?;
         if let Err(error) = write_zeros(&file, zeros) {
-            // Best effort: the room that was taken is what a full disk lacks.
+            // Best effort: free the space that the partial file takes, because the disk may be full.
             let _ = fs::remove_file(self.path(name));
             return Err(failed(error));
         }
@@ -143,7 +143,8 @@ impl Disk for FileDisk {
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError> {
         let failed = |e| DiskError::new("reading back", name, e);
         let mut file = File::open(self.path(name)).map_err(failed)?;
-        // Drops the cache's pages that are counted as written. A filesystem in memory has no others.
+        // Drop the clean pages from the page cache, so that the read goes to the disk. An in-memory
+        // filesystem has no other copy.
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).map_err(|errno| failed(errno.into()))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(failed)?;
@@ -203,7 +204,7 @@ impl Disk for FileDisk {
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError> {
         self.writes.changes();
         let file = self.file("truncation", name)?;
-        // A shorter length is metadata that fdatasync need not write: sync it here, wholly.
+        // A shorter length is metadata that `fdatasync` need not write, so do a full sync here.
         file.set_len(length).and_then(|()| file.sync_all()).map_err(|e| DiskError::new("truncation", name, e))
     }
 
@@ -222,7 +223,7 @@ impl Disk for FileDisk {
         let found = rustix::fs::fstatvfs(&self.lock).map_err(|errno| {
             DiskError::new("free space check", &self.directory.display().to_string(), errno.into())
         })?;
-        // Agents run as root, who may use what filesystems keep for it: by ext4's default a twentieth of the disk.
+        // Agents run as root, so they can use the blocks reserved for root: 5% of the disk by default on ext4.
         Ok(found.f_bfree.saturating_mul(found.f_frsize))
     }
 

@@ -1,7 +1,7 @@
 //! The write-ahead log: batches in segment files, plus snapshot files.
 //!
-//! One batch holds everything that one Raft round must persist. Batch n+1 is not written until batch n is synced. The file format
-//! is in docs/formats/raft-store.md.
+//! One batch holds everything that one Raft round must persist. Batch n+1 is not written until batch n is
+//! synced. The file format is in docs/formats/raft-store.md.
 
 pub(crate) mod batch;
 mod fedfile;
@@ -179,10 +179,10 @@ impl<D: Disk> Log<D> {
 
     /// Makes the recovered last segment durable by rewriting its valid part and replacing the original.
     ///
-    /// Data read at startup may never have reached the disk. A process killed between write and sync leaves its last batch in the
-    /// page cache, and after a failed sync it stays there as if it were durable (docs/decisions/0122). Only the last segment can
-    /// contain such data. `read` holds the bytes that recovery validated; reading again might return the disk's version instead
-    /// of the cache's.
+    /// Data read at startup may never have reached the disk. A process killed between write and sync leaves
+    /// its last batch in the page cache, and after a failed sync it stays there as if it were durable
+    /// (docs/decisions/0122). Only the last segment can contain such data. `read` holds the bytes that
+    /// recovery validated; reading again might return the disk's version instead of the cache's.
     fn rewrite_last_segment(&mut self, read: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
         let (name, length) = (last.name(), last.length);
@@ -204,9 +204,9 @@ impl<D: Disk> Log<D> {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// The fallback for a full disk: rewriting in place needs no space, and truncating the tail frees some. Only sectors that
-    /// differ on disk are written. A power loss could damage them, but a batch that is missing from the disk was never
-    /// acknowledged.
+    /// The fallback for a full disk: rewriting in place needs no space, and truncating the tail frees some.
+    /// Only sectors that differ on disk are written. A power loss could damage them, but a batch that is
+    /// missing from the disk was never acknowledged.
     fn rewrite_in_place(&mut self, name: &str, read: &[u8]) -> Result<(), LogError> {
         self.disk.truncate(name, read.len() as u64)?;
         self.disk.sync(name)?;
@@ -217,8 +217,8 @@ impl<D: Disk> Log<D> {
                     self.disk.write_at(name, (at * SECTOR) as u64, sector)?;
                 }
             }
-            // The disk cannot read what the cache had. Bypass the cache, which would first try to read the rest of the last
-            // block.
+            // The disk cannot read what the cache had. Bypass the cache, which would first try to read the
+            // rest of the last block.
             Err(_) => self.disk.write_through(name, 0, read)?,
         }
         Ok(self.disk.sync(name)?)
@@ -230,8 +230,8 @@ impl<D: Disk> Log<D> {
         Ok(self.disk.sync(segment::TEMPORARY)?)
     }
 
-    /// Creates the log of a new store, with the hard state in its first batch. An initial state is written before that, so that
-    /// an interrupted creation can be detected.
+    /// Creates the log of a new store, with the hard state in its first batch. An initial state is written
+    /// before that, so that an interrupted creation can be detected.
     pub(crate) fn create(
         mut disk: D,
         identity: Identity,
@@ -265,7 +265,7 @@ impl<D: Disk> Log<D> {
         &self.hard_state
     }
 
-    /// Whether enough has been written since the last snapshot to justify another. The threshold grows with the snapshot's size.
+    /// Whether the log has grown enough to justify another snapshot. The threshold grows with the snapshot's size.
     pub(crate) fn wants_snapshot(&self, every_bytes: u64, applied: u64) -> bool {
         let due = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
         // A node that has received no entries has only terms and votes, and nothing to snapshot.
@@ -289,8 +289,8 @@ impl<D: Disk> Log<D> {
         self.sync(pending_write)
     }
 
-    /// Writes the batch and starts the sync, if appending to the current segment is all that is needed. Nothing else is written
-    /// until the result is passed to [`Log::sync`].
+    /// Writes the batch and starts the sync, if appending to the current segment is all that is needed.
+    /// Nothing else is written until the result is passed to [`Log::sync`].
     pub(crate) fn write_ahead(&mut self, unsynced: Unsynced) -> Result<PendingWrite, LogError> {
         let mut pending_write = self.prepare_write(unsynced)?;
         pending_write.batch = match pending_write.batch {
@@ -362,8 +362,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Writes the next `bytes` of the snapshot in progress, or more if `long_steps` is set. Once it is complete, later calls
-    /// delete the previous snapshot and the segments that the new one covers.
+    /// Writes the next `bytes` of the snapshot in progress, or more if `long_steps` is set. Once it is
+    /// complete, later calls delete the previous snapshot and the segments that the new one covers.
     pub(crate) fn continue_snapshot(&mut self, bytes: usize, long_steps: bool) -> Result<(), LogError> {
         if self.delete_obsolete_step()? {
             return Ok(());
@@ -390,21 +390,21 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Whether the disk has space for a leader's snapshot of this size. Check this before accepting the snapshot, which cannot be
-    /// undone.
+    /// Whether the disk has space for a leader's snapshot of this size. Check this before accepting the
+    /// snapshot, which cannot be undone.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         // If the query fails, the disk error surfaces in a later operation that reports it.
         self.disk.room().is_ok_and(|room| room >= bytes + segment::HEADER_BYTES as u64)
     }
 
-    /// Abandons the snapshot in progress. It was a temporary file, so nothing is lost. Without space for a snapshot, the log
-    /// keeps growing.
+    /// Abandons the snapshot in progress. It was a temporary file, so nothing is lost. Without space for a
+    /// snapshot, the log keeps growing.
     fn abandon_snapshot(&mut self, error: LogError) -> Result<(), LogError> {
         match error {
             LogError::Disk(error) if error.is_full() => {
                 let _ = self.disk.remove(snapfile::TEMPORARY);
-                // Log writes need less space and continue. Each attempt briefly fills the disk for everyone, so larger snapshots
-                // wait longer.
+                // Log writes need less space and continue. Each attempt briefly fills the disk for everyone,
+                // so larger snapshots wait longer.
                 self.snapshot_after =
                     self.bytes_since_snapshot + self.segment_bytes.max(self.snapshot_bytes / 8);
                 Ok(())
@@ -442,8 +442,8 @@ impl<D: Disk> Log<D> {
 
     /// Replaces the state and the log with a snapshot from the leader or a feed.
     ///
-    /// The snapshot file is written first, because `recover` prefers it to a log that ends earlier. The hard state and the
-    /// following entries are then written as one batch, so that a commit index never precedes its entries.
+    /// The snapshot file is written first, because `recover` prefers it to a log that ends earlier. The hard state and
+    /// the following entries are then written as one batch, so that a commit index never precedes its entries.
     fn install_snapshot(&mut self, state: &State) -> Result<(), LogError> {
         self.writing = None;
         let length = match self.fed.take_if(|fed| fed.is_whole(state.applied_index)) {
@@ -455,8 +455,8 @@ impl<D: Disk> Log<D> {
         self.new_segment(0)
     }
 
-    /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first, with a directory sync
-    /// after each, so the remaining log never has a gap.
+    /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first,
+    /// with a directory sync after each, so the remaining log never has a gap.
     fn drop_covered(&mut self) -> Result<(), LogError> {
         while self.drop_oldest_covered()? {}
         Ok(())

@@ -29,22 +29,22 @@ use crate::view::View;
 #[cfg(test)]
 mod tests;
 
-/// How far the revision jumps, so that no client has seen what comes after: a cluster makes fewer in a day.
+/// How far recovery advances the revision, so that no client has seen the new ones. A cluster creates fewer in a day.
 pub const REVISION_JUMP: u64 = 1 << 30;
 
 const MAGIC: &[u8; 8] = b"SKNBAK01";
 const HEADER_BYTES: usize = 8 + 16 + 8;
 const CHECKSUM_BYTES: usize = 4;
-/// Bytes of one piece of a backup, about.
+/// The approximate size of a backup chunk.
 const PIECE: usize = 1 << 20;
 
-/// A store cannot be rescued. Nothing was changed.
+/// Why a store cannot be recovered. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
-    /// The survivor's files.
+    /// The surviving node's files cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The survivor never got a state.
+    /// The surviving node never received the cluster state.
     #[error(
         "this node's store is empty: it joined but never received the cluster state. Use another surviving node"
     )]
@@ -54,29 +54,29 @@ pub enum RescueError {
     Entry {
         /// The entry.
         index: u64,
-        /// What is wrong.
+        /// The decoding error.
         source: codec::CodecError,
     },
     /// Not a backup.
     #[error("this file is not a skein backup: its header is invalid")]
     NotABackup,
-    /// Cut short, or changed.
+    /// The backup is truncated or corrupted.
     #[error("the backup is truncated or corrupted ({0}); use another backup")]
     Damaged(String),
-    /// The changes that a rescue begins with do not fit.
+    /// The recovered cluster's first transaction failed.
     #[error("cannot prepare the state for the new cluster: {0}")]
     Changes(String),
 }
 
-/// A state that lies still: of a survivor's disk, or of a backup.
+/// A state read from a surviving node's disk or from a backup.
 pub struct Rescued {
     state: State,
     confirmed: u64,
 }
 
 impl Rescued {
-    /// Reads a stopped replica's disk: the snapshot, and the whole log after it, with the tail that was not confirmed. Of the
-    /// disk only goes what was interrupted.
+    /// Reads a stopped replica's disk: the snapshot and the whole log after it, including uncommitted
+    /// entries. The only change to the disk is that leftovers of interrupted operations are removed.
     pub fn read<D: Disk>(disk: &mut D, config: &Config) -> Result<Rescued, RescueError> {
         let identity = Identity { cluster: config.cluster, node: config.id };
         let mut found = recover::recover(disk, &identity)?;
@@ -94,12 +94,12 @@ impl Rescued {
         Ok(Rescued { state, confirmed: found.hard_state.commit })
     }
 
-    /// Reads a backup, and which cluster it is of.
+    /// Decodes a backup, and returns it with its cluster's ID.
     pub fn from_backup(bytes: &[u8]) -> Result<(Rescued, ClusterId), RescueError> {
         Rescued::read_backup(bytes, bytes.len() as u64)
     }
 
-    /// The same from a file of so many bytes, which are never all in memory.
+    /// Like `from_backup`, but streams `length` bytes from a reader, so the file is never fully in memory.
     pub fn read_backup(from: impl Read + Send, length: u64) -> Result<(Rescued, ClusterId), RescueError> {
         let damaged = |what: &str| RescueError::Damaged(what.to_owned());
         let mut from = Summed { from, checksum: 0 };
@@ -124,18 +124,18 @@ impl Rescued {
         Ok((Rescued { state, confirmed }, ClusterId(array(&header[8..24]))))
     }
 
-    /// What it holds.
+    /// A view of the state.
     pub fn view(&self) -> View {
         View::new(&self.state)
     }
 
-    /// The last index that was known to be confirmed, and index and term of the last one kept.
+    /// The last index known to be committed, and the index and term of the last entry included.
     pub fn extent(&self) -> (u64, (u64, u64)) {
         (self.confirmed, (self.state.applied_index, self.state.applied_term))
     }
 
-    /// Makes a new store out of it: one voter, no sessions, no history, the revision far ahead, then `changes` as its first
-    /// transaction. The disk must hold no store; `config` names the new cluster epoch's id.
+    /// Creates a store from this state, with one voter, no sessions, no history and a much higher revision. `changes`
+    /// is its first transaction. The disk must not contain a store, and `config` must have the new cluster epoch's ID.
     pub fn begin_anew<D: Disk>(
         mut self,
         disk: D,
@@ -167,7 +167,7 @@ impl Rescued {
     }
 }
 
-/// A backup of a view in pieces, so that nobody holds the state twice. The store goes on meanwhile.
+/// Encodes a backup of a view in chunks, so that the state is not in memory twice. The store keeps running meanwhile.
 pub struct Backup {
     encoder: Encoder,
     header: Vec<u8>,
@@ -176,7 +176,7 @@ pub struct Backup {
     next: Part,
 }
 
-/// What comes next of a backup.
+/// The next part of a backup to produce.
 enum Part {
     Header,
     State,
@@ -185,7 +185,7 @@ enum Part {
 }
 
 impl Backup {
-    /// Goes through the whole state once, to know how long it is.
+    /// Starts a backup. This encodes the whole state once to determine its length.
     pub fn new(view: &View, cluster: ClusterId) -> Backup {
         // The history holds deleted and overwritten values, and a restore discards it.
         let mut state = view.state().clone();
@@ -199,7 +199,7 @@ impl Backup {
         Backup { encoder: Encoder::new(state), header, length, checksum: 0, next: Part::Header }
     }
 
-    /// Bytes of all pieces.
+    /// The total size in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -233,12 +233,12 @@ impl Iterator for Backup {
     }
 }
 
-/// The same at once: for what is small.
+/// Encodes a whole backup in memory. Only for small states.
 pub fn backup(view: &View, cluster: ClusterId) -> Vec<u8> {
     Backup::new(view, cluster).flatten().collect()
 }
 
-/// Sums up what is read.
+/// A reader that computes the checksum of the data read.
 struct Summed<R> {
     from: R,
     checksum: u32,
@@ -252,7 +252,7 @@ impl<R: Read> Read for Summed<R> {
     }
 }
 
-/// Gives a backup's bytes the length and the checksums that fit them (`crate::fuzzing`).
+/// Corrects the length and checksums in a backup, for `crate::fuzzing`.
 pub(crate) fn seal(bytes: &mut [u8]) {
     let Some(length) = bytes.len().checked_sub(HEADER_BYTES + CHECKSUM_BYTES) else { return };
     bytes[24..HEADER_BYTES].copy_from_slice(&(length as u64).to_le_bytes());
@@ -266,8 +266,8 @@ pub(crate) fn seal(bytes: &mut [u8]) {
     bytes[end..].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The id under which the store of a cluster's `epoch` writes and speaks. The first epoch's is the cluster's own; members of
-/// different epochs refuse each other's messages and files as another cluster's.
+/// The ID that the store uses in files and messages during a cluster's `epoch`. The first epoch uses the cluster's own
+/// ID. Nodes in different epochs reject each other's messages and files, as if they were from another cluster.
 pub fn epoch_id(cluster: ClusterId, epoch: u64) -> ClusterId {
     if epoch == 0 {
         return cluster;

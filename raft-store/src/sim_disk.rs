@@ -55,12 +55,13 @@ impl MemDisk {
         MemDisk::default()
     }
 
-    /// Power cut: of what was not synced each sector, and of the unsynced name changes a first part, may survive.
+    /// Simulates a power loss. Each unsynced sector may or may not survive, and a random prefix of the
+    /// unsynced file name changes survives.
     pub fn crash(&self, seed: u64) {
         self.platter().crash(&mut SmallRng::seed_from_u64(seed));
     }
 
-    /// The worst power cut: nothing that was not synced survives.
+    /// Simulates the worst power loss: nothing unsynced survives.
     pub fn lose_unsynced(&self) {
         let mut platter = self.platter();
         platter.names = platter.durable_names.clone();
@@ -69,37 +70,37 @@ impl MemDisk {
         platter.files.values_mut().for_each(Inode::lose);
     }
 
-    /// The `after`-th sync from now (0 = the next) fails, as do all later ones; `None` heals.
+    /// Fails all syncs after the next `after`. `None` clears the fault.
     pub fn fail_sync(&self, after: Option<u64>) {
         self.platter().syncs_until_failure = after;
     }
 
-    /// The `after`-th change from now (0 = the next; writes, syncs, names) fails, as do all later ones; `None` heals. With a
-    /// crash right after it this is a death before that very step.
+    /// Fails all modifications (writes, syncs and name changes) after the next `after`. `None` clears the
+    /// fault. Followed by `crash`, this simulates a crash just before that step.
     pub fn fail_step(&self, after: Option<u64>) {
         let mut platter = self.platter();
         platter.steps_until_failure = after;
         platter.failed_at = None;
     }
 
-    /// The `after`-th read from now (0 = the next) fails, as do all later ones; `None` heals.
+    /// Fails all reads after the next `after`. `None` clears the fault.
     pub fn fail_read(&self, after: Option<u64>) {
         let mut platter = self.platter();
         platter.reads_until_failure = after;
         platter.failed_at = None;
     }
 
-    /// At which step `fail_step` or `fail_read` struck: the operation and the kind of file.
+    /// The operation and file type at which `fail_step` or `fail_read` first took effect.
     pub fn failed_at(&self) -> Option<String> {
         self.platter().failed_at.clone()
     }
 
-    /// Bounds the sum of all files' lengths; `None` lifts the bound.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.platter().capacity = bytes;
     }
 
-    /// The bound on that.
+    /// The limit on the total size of all files.
     pub fn capacity(&self) -> Option<u64> {
         self.platter().capacity
     }
@@ -114,8 +115,8 @@ impl MemDisk {
         self.change(name, offset, 1, |_, byte| byte ^ mask)
     }
 
-    /// One sector of a file at rest has its zeros again, as if what was written there had never come to the disk, or has the bytes of
-    /// another sector, as if that one's write had gone astray. False if nothing is different then.
+    /// Overwrites one stored sector with zeros (a lost write), or with the contents of sector `from` (a
+    /// misdirected write). Returns false if nothing changed.
     pub fn misplace(&self, name: &str, sector: usize, from: Option<usize>) -> bool {
         let Ok(bytes) = self.platter().inode("reading", name).map(|inode| inode.current.clone()) else {
             return false;
@@ -124,7 +125,7 @@ impl MemDisk {
         self.change(name, sector * SECTOR, SECTOR, |at, _| source(at))
     }
 
-    /// Changes bytes at rest. Whether one of them is another then.
+    /// Modifies stored bytes, and returns whether any of them changed.
     fn change(&self, name: &str, offset: usize, count: usize, to: impl Fn(usize, u8) -> u8) -> bool {
         let mut platter = self.platter();
         let Ok(inode) = platter.inode("changing", name) else { return false };
@@ -215,7 +216,7 @@ impl Platter {
         DiskError::new(operation, name, io::Error::other("input/output error"))
     }
 
-    /// The bytes that a read answers with.
+    /// The file's contents as a read sees them, unless a read fault is due.
     fn readable(&mut self, name: &str) -> Result<&[u8], DiskError> {
         match &mut self.reads_until_failure {
             Some(0) => return Err(self.fails("reading", name)),
@@ -237,7 +238,7 @@ impl Platter {
 }
 
 impl Inode {
-    /// A sync failed: what was to be written counts as written, and is not.
+    /// After a failed sync, pending writes stay readable but never become durable.
     fn forget_pending(&mut self) {
         self.pending.clear();
     }
@@ -268,7 +269,8 @@ impl Inode {
 }
 
 impl Pending {
-    /// The begin of a write, up to the sector in which it ended: of that the disk has garbage. What others wrote there stays.
+    /// Tears a write at a random sector: earlier sectors are intact, its part of that sector is garbage, and
+    /// the rest is dropped. Bytes outside the write are unaffected.
     fn torn(mut self, rng: &mut SmallRng) -> Pending {
         if let Pending::Write { offset, bytes } = &mut self
             && !bytes.is_empty()
@@ -281,7 +283,7 @@ impl Pending {
         self
     }
 
-    /// Performs it on `bytes`, sector by sector where `keep` says so.
+    /// Applies the change to `target`, in the sectors for which `keep` returns true.
     fn perform(&self, target: &mut Vec<u8>, mut keep: impl FnMut(usize) -> bool) {
         match self {
             Pending::Length(length) if keep(0) => target.resize(*length, 0),

@@ -21,15 +21,15 @@ use crate::state::{Entry, State};
 pub(crate) use decoder::Decoder;
 use decoder::{Seal, Summed};
 
-/// The version of these bytes.
+/// The snapshot format version.
 const FORM: u8 = 3;
 const CHECKSUM_BYTES: usize = 4;
 /// Bytes that are read at once.
 const READ: usize = 256 << 10;
-/// A state from this length on is read on one thread, decoded on the caller's (whose heap its objects are to be in) and put in order on
-/// another.
+/// A snapshot of at least this size uses three threads: one reads, the caller's decodes (so that the objects
+/// are allocated on its heap), and one builds the tree.
 pub(crate) const APART: u64 = if cfg!(test) { 1 << 10 } else { 16 << 20 };
-/// Pieces that wait between two of these threads.
+/// The number of chunks that can be queued between two of these threads.
 const WAITING: usize = 4;
 
 /// A snapshot that cannot be used.
@@ -38,18 +38,18 @@ pub enum SnapshotError {
     /// Shorter than a checksum, or the checksum is wrong.
     #[error("snapshot checksum mismatch")]
     Checksum,
-    /// The body is not a state.
+    /// The body cannot be decoded.
     #[error("invalid snapshot body: {0}")]
     Codec(#[from] CodecError),
-    /// It names members that cannot be.
+    /// The membership is invalid.
     #[error("invalid snapshot membership")]
     Members,
-    /// It cannot be read.
+    /// Reading the snapshot failed.
     #[error("cannot read the snapshot: {0}")]
     Read(String),
 }
 
-/// What comes before the lists.
+/// The fields that precede the lists.
 #[derive(Encode, Decode)]
 struct Head {
     applied_index: u64,
@@ -61,12 +61,12 @@ struct Head {
     hash: [u8; 32],
 }
 
-/// Where an encoder is.
+/// The encoder's position.
 enum Place {
     Head,
     /// After this entry.
     Objects(Option<Entry>),
-    /// After so many changes.
+    /// After this many changes.
     History(usize),
     /// After this session.
     Sessions(Option<SessionId>),
@@ -75,7 +75,7 @@ enum Place {
     Over,
 }
 
-/// A state on its way to bytes: version, body, CRC32C of both.
+/// Encodes a state incrementally: version, body, and a CRC32C of both.
 pub(crate) struct Encoder {
     state: State,
     place: Place,
@@ -88,7 +88,7 @@ impl Encoder {
         Encoder { state, place: Place::Head, ended: false, checksum: 0 }
     }
 
-    /// The next piece, of about so many bytes; an empty one is the end.
+    /// The next chunk, of roughly `about` bytes. An empty chunk marks the end.
     pub(crate) fn next(&mut self, about: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         while bytes.len() < about {
@@ -194,7 +194,7 @@ impl Encoder {
     }
 }
 
-/// All of a state's bytes.
+/// Encodes a whole snapshot in memory.
 pub(crate) fn encode(state: &State) -> Vec<u8> {
     let mut encoder = Encoder::new(state.clone());
     let mut bytes = Vec::new();
@@ -207,7 +207,7 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     }
 }
 
-/// The state again. Never panics, whatever the bytes.
+/// Decodes a snapshot. No input can cause a panic.
 pub(crate) fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     read(bytes, bytes.len() as u64)
 }
@@ -225,7 +225,7 @@ pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, Snapsho
     decoder.finish()
 }
 
-/// As `read`, on three threads. What comes of it is the same.
+/// Like `read`, with the same result, but on three threads.
 fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotError> {
     let (full, to_decode) = sync_channel(WAITING);
     let (empty, to_fill) = sync_channel(WAITING);
@@ -253,7 +253,7 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
         let (reading, ordering) = (reading.map_err(failed)?, ordering.map_err(failed)?);
         let mut decoder = Decoder::new();
         for piece in to_decode {
-            // A thread that has ended says why when it is joined.
+            // If the thread has exited, joining it reports why.
             let _ = decoded.send(decoder.take_apart(&piece));
             let _ = empty.try_send(piece);
         }
@@ -264,14 +264,14 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
     })
 }
 
-/// What is left of the bytes of a state.
+/// Reads the remaining bytes of a snapshot in chunks.
 struct Pieces<R> {
     from: R,
     left: u64,
 }
 
 impl<R: Read> Pieces<R> {
-    /// Reads the next piece; `false` when there is none.
+    /// Reads the next chunk. Returns false at the end.
     fn read(&mut self, piece: &mut Vec<u8>) -> Result<bool, SnapshotError> {
         let count = usize::try_from(self.left).map_or(READ, |left| left.min(READ));
         piece.resize(count, 0);
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(shared.count(), state.objects.len() - 1);
     }
 
-    /// docs/formats/raft-store.md, byte for byte.
+    /// Checks the encoding against docs/formats/raft-store.md, byte for byte.
     #[test]
     fn objects_and_changes_lie_in_the_bytes_as_documented() {
         let mut state = State::first(NodeId(3));

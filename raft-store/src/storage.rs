@@ -20,17 +20,17 @@ use crate::{limits, snapshot};
 
 pub(crate) use tail::Tail;
 
-/// The log as raft sees it.
+/// The log as Raft sees it.
 pub(crate) struct Memory {
     base: (u64, u64),
     entries: Tail,
     hard_state: HardState,
-    /// The newest applied state; an empty one while more is applied.
+    /// The latest applied state. It is empty while entries are being applied.
     view: View,
     encoded: RefCell<Option<(u64, Vec<u8>)>>,
-    /// A state of more bytes is in no message.
+    /// The largest state that is sent in a single snapshot message.
     message_bytes: u64,
-    /// For whom raft asked for one.
+    /// The peers for which Raft requested a snapshot that is too large for a message.
     lacking: RefCell<BTreeSet<NodeId>>,
 }
 
@@ -41,12 +41,12 @@ impl Memory {
         Memory { base, entries, hard_state, view, encoded, message_bytes: u64::MAX, lacking }
     }
 
-    /// The same, with states of more bytes in no message.
+    /// Sets the largest state that is sent in a single snapshot message.
     pub(crate) fn in_messages_of(self, message_bytes: u64) -> Memory {
         Memory { message_bytes, ..self }
     }
 
-    /// Who lacks a state that is too big for a message, as far as raft has asked for one since the last time.
+    /// Returns the peers for which Raft has requested an oversized snapshot since the last call.
     pub(crate) fn take_lacking(&mut self) -> BTreeSet<NodeId> {
         std::mem::take(self.lacking.get_mut())
     }
@@ -54,7 +54,8 @@ impl Memory {
     /// Adds durable entries, replacing those from their first index on.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
-        // What was forgotten was applied, and a place is its index: neither may be replaced nor left out.
+        // Entries are stored by position, so there must be no gap. Compacted entries were applied and cannot
+        // be replaced.
         let places = self.base.0 + 1..=self.last() + 1;
         assert!(
             places.contains(&first.index),
@@ -67,29 +68,30 @@ impl Memory {
         entries.iter().for_each(|entry| self.entries.push(entry));
     }
 
-    /// Begins anew at an installed snapshot.
+    /// Resets the log to start at an installed snapshot.
     pub(crate) fn restart(&mut self, state: State) {
         self.base = (state.applied_index, state.applied_term);
         self.entries.clear();
         self.set_state(state);
     }
 
-    /// The newest applied state, from which snapshots and views are made.
+    /// Sets the latest applied state, from which snapshots and views are made.
     pub(crate) fn set_state(&mut self, state: State) {
         self.view = state.into();
     }
 
-    /// Shares it no longer: what others share is copied before it changes. There are no snapshots until it is set again.
+    /// Drops this reference to the state, so that applying entries does not copy shared data. No snapshot is
+    /// available until `set_state` is called again.
     pub(crate) fn let_state_go(&mut self) {
         self.view = State::default().into();
     }
 
-    /// A view of it.
+    /// A view of the latest applied state.
     pub(crate) fn view(&self) -> &View {
         &self.view
     }
 
-    /// The newest applied state, as it stays while it is fed.
+    /// A copy of the latest applied state, which stays unchanged while it is sent over a feed.
     pub(crate) fn state_to_feed(&self) -> State {
         let mut state = self.view.state().clone();
         let last = state.history.len().saturating_sub(1);
@@ -104,14 +106,14 @@ impl Memory {
         state
     }
 
-    /// Whether it holds so much more than `trailing` bytes of entries up to `index` that it should be compacted.
+    /// Whether the entries up to `index` exceed `trailing` bytes by enough to be worth compacting.
     pub(crate) fn is_over(&self, index: u64, trailing: u64) -> bool {
         let most = trailing + trailing / 4;
         self.entries.bytes() > most && self.entries.bytes() - self.after(index) > most
     }
 
-    /// Forgets entries at and below `index`, which is applied, except for the last `trailing` bytes of them, and for those from `needed` on,
-    /// which it still holds, while they are no more than may be kept for that.
+    /// Drops the entries at and below the applied `index`, except for the last `trailing` bytes of them. Entries from
+    /// `needed` on, which must still be in the log, are kept too, up to `limits::LOG_KEPT_BYTES`.
     pub(crate) fn compact(&mut self, index: u64, trailing: u64, needed: Option<u64>) {
         let (base, after) = (self.base, self.after(index));
         let needed = needed.filter(|needed| *needed <= index);
@@ -125,12 +127,12 @@ impl Memory {
         }
     }
 
-    /// What the entries after `index` count for.
+    /// The size of the entries after `index`.
     fn after(&self, index: u64) -> u64 {
         self.entries.bytes_from(index.saturating_sub(self.base.0) as usize)
     }
 
-    /// The index of the last entry before those that it holds.
+    /// The index just before the first entry in memory.
     pub(crate) fn base(&self) -> u64 {
         self.base.0
     }
@@ -142,12 +144,12 @@ impl Memory {
         }
     }
 
-    /// The term of an entry that it still knows.
+    /// The term of an entry, if it is still known.
     pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
         self.term(index).ok()
     }
 
-    /// The entries from `low` up to `high`, as many as fit, or `None` if they are forgotten.
+    /// The entries from `low` to `high` inclusive, up to `bytes` in size. `None` if they have been compacted away.
     pub(crate) fn some(&self, low: u64, high: u64, bytes: u64) -> Option<Vec<Entry>> {
         let high = high.min(self.last());
         self.entries(low, high + 1, Some(bytes), GetEntriesContext::empty(false)).ok()
@@ -252,7 +254,7 @@ mod tests {
         Entry { index, term: 1, data: vec![7; length as usize], ..Entry::default() }
     }
 
-    /// The entries from 2 on, of so many bytes.
+    /// A log of `count` entries of `length` bytes each, starting at index 2.
     fn memory(count: u64, length: u64) -> Memory {
         let entries: Tail = (2..count + 2).map(|index| entry(index, length)).collect();
         Memory::new((1, 1), entries, HardState::default(), State::first(NodeId(1)))

@@ -14,28 +14,28 @@ use rustix::io::Errno;
 
 use crate::disk::{DiskError, SECTOR};
 
-/// Where bytes begin in memory for direct I/O: no device asks for more than a page.
+/// The buffer alignment for direct I/O. No device requires more than a page.
 const PAGE: usize = 4096;
-/// A buffer that is longer is not kept.
+/// The largest buffer that is kept for reuse.
 const KEPT: usize = 1 << 20;
 
-/// Writes of one disk that are performed here, or begun: at most one is under way.
+/// The durable writes of one disk, synchronous or in the background. At most one is in flight.
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     target: Option<Target>,
-    /// The filesystem or the device takes no direct writes of our sectors.
+    /// The filesystem or device rejects direct writes of our sector size, so the page cache is used.
     by_cache: bool,
     worker: Option<Worker>,
     under_way: bool,
-    /// Something else was changed since it was begun: what was begun need not cover that.
+    /// Something else was modified after the background write started, so its sync may not cover that.
     changed: bool,
-    /// What became of one that nobody has asked for yet. It must be heard of.
+    /// The error of a background write, kept until it is reported.
     failed: Option<DiskError>,
-    /// The last write's.
+    /// The last write's buffer, for reuse.
     buffer: Vec<u8>,
 }
 
-/// The file that is written, by both of its descriptors.
+/// The file being written, with its buffered and direct descriptors.
 #[derive(Debug)]
 struct Target {
     name: String,
@@ -52,14 +52,15 @@ struct Write {
     buffer: Vec<u8>,
     begin: usize,
     length: usize,
-    /// It could not go past the page cache.
+    /// The direct write was rejected, so it went through the page cache.
     refused: bool,
 }
 
-/// What was tried, and what the system said.
+/// The failed operation and the operating system's error.
 type Failure = (&'static str, io::Error);
 
-/// Writes go in and come back with what became of them. (The lock is never contended: it makes the disk one that threads may read from.)
+/// Channels that send writes to the worker and return them with their results. The mutex is never contended:
+/// it only makes the disk `Sync`.
 type Worker = (Sender<Write>, Mutex<Receiver<(Write, Result<(), Failure>)>>);
 
 impl Write {
@@ -70,7 +71,7 @@ impl Write {
             None => self.file.write_all_at(bytes, self.offset),
         };
         let written = match written {
-            // The device has larger sectors, or the filesystem opens such files and does not write them.
+            // The device has larger sectors, or the filesystem accepts `O_DIRECT` on open but not on write.
             Err(error) if self.direct.is_some() && Errno::from_io_error(&error) == Some(Errno::INVAL) => {
                 self.refused = true;
                 self.file.write_all_at(bytes, self.offset)
@@ -83,33 +84,33 @@ impl Write {
 }
 
 impl Writes {
-    /// The file's names or bytes are changed by another way.
+    /// Records that a file was modified by other means.
     pub(super) fn changes(&mut self) {
         self.changed = true;
     }
 
-    /// The file has another name, or none any more.
+    /// Waits for the write in flight and closes the file, which is being renamed or removed.
     pub(super) fn forget(&mut self, name: &str) {
         self.settle();
         self.target.take_if(|target| target.name == name);
     }
 
-    /// Whether the file is the one that is written.
+    /// Whether this file is the current target.
     pub(super) fn writes(&self, name: &str) -> bool {
         self.target.as_ref().is_some_and(|target| target.name == name)
     }
 
-    /// From now on this one is. What is under way is the one's before.
+    /// Makes this file the target, after waiting for any write in flight to the previous one.
     pub(super) fn turn_to(&mut self, name: &str, path: &Path, file: Arc<File>) {
         self.settle();
         let open =
             || OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
-        // A filesystem without it says so here. Any other trouble shows by the other descriptor.
+        // This fails on a filesystem without `O_DIRECT`. Any other problem surfaces through the buffered descriptor.
         let direct = (!self.by_cache).then(open).and_then(Result::ok).map(Arc::new);
         self.target = Some(Target { name: name.to_owned(), file, direct });
     }
 
-    /// Writes to the file that it was turned to, and comes back when that is durable.
+    /// Writes to the target file, and returns once the data is durable.
     pub(super) fn perform(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         let mut write = self.prepare(offset, sectors)?;
         let done = write.perform();
@@ -117,7 +118,7 @@ impl Writes {
         self.failed.take().map_or(Ok(()), Err)
     }
 
-    /// Begins that. Where there is no thread for it, it is done at once.
+    /// Starts the write in the background, or performs it synchronously if no thread can be started.
     pub(super) fn begin(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         if self.worker.is_none() {
             self.worker = start_worker().ok();
@@ -127,7 +128,7 @@ impl Writes {
         }
         let write = self.prepare(offset, sectors)?;
         if let Some((work, _)) = &self.worker {
-            // A thread that has ended is found out by whoever waits for the write.
+            // If the thread has exited, waiting for the write reports the error.
             let _ = work.send(write);
         }
         self.under_way = true;
@@ -135,7 +136,7 @@ impl Writes {
         Ok(())
     }
 
-    /// Waits for the one under way. Whether the file is durable by it as it is now.
+    /// Waits for the write in flight. Returns whether it made the file's current contents durable.
     pub(super) fn covers(&mut self, name: &str) -> Result<bool, DiskError> {
         let begun = self.settle();
         match self.failed.take() {
@@ -155,7 +156,7 @@ impl Writes {
         if buffer.len() < sectors.len() + PAGE {
             buffer = vec![0; sectors.len() + PAGE];
         }
-        // Where that cannot be told the kernel refuses it as a direct write.
+        // If the aligned offset cannot be computed, the kernel rejects the direct write.
         let begin = buffer.as_ptr().align_offset(PAGE).min(PAGE);
         buffer[begin..begin + sectors.len()].copy_from_slice(sectors);
         let whole = offset.is_multiple_of(SECTOR as u64) && sectors.len().is_multiple_of(SECTOR);
@@ -170,7 +171,7 @@ impl Writes {
         })
     }
 
-    /// Whether one was under way.
+    /// Waits for the write in flight, and returns whether there was one.
     fn settle(&mut self) -> bool {
         let was = std::mem::take(&mut self.under_way);
         if was {
@@ -209,7 +210,7 @@ impl Writes {
 }
 
 impl Drop for Writes {
-    /// The directory's lock outlives what is under way.
+    /// Waits for the write in flight, so that it finishes before the directory's lock is released.
     fn drop(&mut self) {
         self.settle();
     }
@@ -219,7 +220,7 @@ impl Drop for Writes {
 fn start_worker() -> io::Result<Worker> {
     let (work, orders) = channel::<Write>();
     let (results, done) = channel();
-    // It inherits the priority of the thread that asks first.
+    // The thread inherits the priority of the first caller.
     std::thread::Builder::new().name("sync".into()).spawn(move || {
         for mut write in orders {
             let outcome = write.perform();
@@ -237,7 +238,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::FileExt;
 
-    /// A file of some sectors, with what writes to it.
+    /// A file of a few sectors, and its writer.
     struct Fixture {
         path: std::path::PathBuf,
         file: Arc<File>,
@@ -287,7 +288,7 @@ mod tests {
     fn bytes_arrive_by_either_way_and_in_any_order() {
         let mut of = Fixture::new("ways");
         of.writes.perform(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
-        // No whole sectors: by way of the cache, over what went past it.
+        // A partial sector goes through the page cache, on top of data that was written directly.
         of.writes.perform(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
         of.writes.perform(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
         of.writes.begin(SECTOR as u64, &[6; SECTOR]).unwrap();
@@ -306,10 +307,10 @@ mod tests {
         let mut of = Fixture::new("refused");
         let mut write = of.writes.prepare(0, &[4; SECTOR]).unwrap();
         if write.direct.is_none() {
-            // A filesystem that does not open such files (an old tmpfs): the other tests show what is left.
+            // The filesystem does not support `O_DIRECT` (an old tmpfs). The other tests cover the fallback.
             return;
         }
-        // As it is with larger sectors: the write does not begin where one does.
+        // Misalign the write, as it would be on a device with larger sectors.
         write.offset = 8;
         let done = write.perform();
         assert!(write.refused);
@@ -324,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_begun_write_that_fails_is_heard_of_whatever_comes_next() {
-        // fdatasync(2) of a device without a sync says EINVAL.
+        // `fdatasync` fails with `EINVAL` on a device that cannot be synced.
         let null = || Arc::new(File::options().write(true).open("/dev/null").unwrap());
         let mut writes = Writes::default();
         writes.turn_to("log", Path::new("/nowhere"), null());

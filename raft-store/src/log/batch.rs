@@ -16,14 +16,14 @@ const HARD_STATE_BYTES: usize = 24;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Chain(pub(crate) sum::Bytes);
 
-/// What one round of raft wants durable. Always carries the whole hard state.
+/// The data that one Raft round must persist. It always includes the whole hard state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Batch {
     pub(crate) hard_state: HardState,
     pub(crate) entries: Vec<Entry>,
 }
 
-/// A batch's header, whose own checksum was right.
+/// A batch header whose checksum has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) sequence: u64,
@@ -32,13 +32,14 @@ pub(crate) struct Header {
     body_checksum: u32,
 }
 
-/// How long a batch with such a body is. Batches share no sector: one that is torn leaves those before it alone (docs/decisions/0124).
+/// The on-disk size of a batch with a body of this length. Batches never share a sector, so a torn write
+/// cannot damage earlier ones (docs/decisions/0124).
 pub(crate) fn span(body: usize) -> usize {
     (HEADER_BYTES + body).next_multiple_of(SECTOR)
 }
 
 impl Header {
-    /// Bytes from the header's begin to the next batch's.
+    /// The distance in bytes from the start of this batch to the next.
     pub(crate) fn span(&self) -> usize {
         span(self.length)
     }
@@ -108,7 +109,7 @@ impl Chain {
     }
 }
 
-/// The header at the begin of `bytes`, `None` if it is not whole.
+/// Decodes the header at the start of `bytes`. `None` if it is truncated or invalid.
 pub(crate) fn decode_header(bytes: &[u8], salt: u32) -> Option<Header> {
     let header = bytes.get(..HEADER_BYTES)?;
     let word = |at: usize| u32::from_le_bytes(array(&header[at..at + 4]));
@@ -123,7 +124,8 @@ pub(crate) fn decode_header(bytes: &[u8], salt: u32) -> Option<Header> {
     })
 }
 
-/// The batch whose header stands at the begin of `bytes`, and the chain after it; `None` if it is not whole.
+/// Decodes the batch at the start of `bytes`, and returns it with the chain after it. `None` if it is
+/// truncated or invalid.
 pub(crate) fn decode(header: &Header, bytes: &[u8], salt: u32) -> Option<(Batch, Chain)> {
     let body = bytes.get(HEADER_BYTES..HEADER_BYTES + header.length)?;
     let padding = bytes.get(HEADER_BYTES + header.length..header.span())?;
@@ -134,7 +136,7 @@ pub(crate) fn decode(header: &Header, bytes: &[u8], salt: u32) -> Option<(Batch,
     Batch::decode_body(body).map(|batch| (batch, chain))
 }
 
-/// The same bytes with checksums that fit them (`crate::fuzzing`).
+/// A copy of a batch with its magic and checksums corrected, for `crate::fuzzing`.
 pub(crate) fn sealed(bytes: &[u8], salt: u32) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if bytes.len() < HEADER_BYTES {
@@ -151,7 +153,7 @@ pub(crate) fn sealed(bytes: &[u8], salt: u32) -> Vec<u8> {
     bytes
 }
 
-/// The same, at its place in a log (`crate::fuzzing`).
+/// Like `sealed`, but also sets the sequence number and chain, for `crate::fuzzing`.
 pub(crate) fn resealed(bytes: &[u8], sequence: u64, before: &Chain, salt: u32) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     bytes[8..16].copy_from_slice(&sequence.to_le_bytes());

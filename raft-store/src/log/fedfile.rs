@@ -7,32 +7,32 @@ use crate::disk::Disk;
 
 pub(super) const TEMPORARY: &str = "fed.new";
 
-/// The file, as far as it is written.
+/// A snapshot file being received from a feed.
 pub(super) struct FedFile {
-    /// The last entry in it.
+    /// The index of the snapshot's last entry.
     index: u64,
     whole: bool,
     file: Aside,
 }
 
 impl FedFile {
-    /// Whether it is all of this state.
+    /// Whether this is the complete snapshot at `index`.
     pub(super) fn is_whole(&self, index: u64) -> bool {
         self.whole && self.index == index
     }
 
-    /// Puts the file into place; its length.
+    /// Renames the file into place, and returns its length.
     pub(super) fn put<D: Disk>(self, disk: &mut D) -> Result<u64, LogError> {
         self.file.put(disk, self.index)
     }
 }
 
 impl<D: Disk> Log<D> {
-    /// Begins the file. False if the disk has no room for it, here and below: then nothing is left of it.
+    /// Creates the file. Like `write_fed`, it returns false and leaves no file if the disk has no space.
     pub(crate) fn begin_fed(&mut self, index: u64) -> Result<bool, LogError> {
         self.drop_fed()?;
-        // The last one needed more than there is: the disk is not filled up for nothing again. It may have been a bigger state, so
-        // that each time a little less is asked for.
+        // The last transfer needed more space than is free, so avoid filling the disk again. The state may
+        // have shrunk since, so each attempt lowers the requirement a little.
         if self.failed_transfer_bytes > 0 && !self.has_room(self.failed_transfer_bytes + self.segment_bytes) {
             self.failed_transfer_bytes -= self.failed_transfer_bytes / 8;
             return Ok(false);
@@ -46,10 +46,10 @@ impl<D: Disk> Log<D> {
         self.write_fed(&header, u64::MAX)
     }
 
-    /// Writes the next bytes; syncs and reads back once there are so many.
+    /// Appends bytes, and syncs and verifies them once `step_bytes` have accumulated.
     pub(crate) fn write_fed(&mut self, bytes: &[u8], step_bytes: u64) -> Result<bool, LogError> {
         let Some(mut fed) = self.fed.take() else { return Ok(false) };
-        // The log itself may need another segment meanwhile.
+        // Leave space for another log segment, which may be needed during the transfer.
         let has_room = self.has_room(bytes.len() as u64 + self.segment_bytes);
         let written = match has_room {
             true => fed.file.write(&mut self.disk, bytes),
@@ -69,7 +69,7 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    /// All of it was written.
+    /// Syncs and verifies the rest of the file, and marks it complete.
     pub(crate) fn end_fed(&mut self) -> Result<(), LogError> {
         if let Some(fed) = &mut self.fed {
             fed.file.check(&mut self.disk)?;
@@ -79,7 +79,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Nothing more comes of it.
+    /// Cancels the transfer and removes its file.
     pub(crate) fn drop_fed(&mut self) -> Result<(), LogError> {
         match self.fed.take() {
             Some(_) => Ok(self.disk.remove(TEMPORARY)?),

@@ -10,17 +10,17 @@ pub(crate) struct Identity {
     pub(crate) node: NodeId,
 }
 
-/// Bytes of magic, version, cluster and node.
+/// The size of the magic, version, cluster ID and node ID.
 pub(crate) const PREFIX_BYTES: usize = 8 + 4 + 16 + 8;
 
-/// Which files these are, and the version of their bytes.
+/// A file type: its magic and format version.
 #[derive(Clone, Copy)]
 pub(crate) struct Kind {
     pub(crate) magic: &'static [u8; 8],
     pub(crate) version: u32,
 }
 
-/// What the first bytes of a file say.
+/// The result of checking a file's header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Prefix {
     Ours,
@@ -38,7 +38,7 @@ impl Identity {
         out.extend_from_slice(&self.node.0.to_le_bytes());
     }
 
-    /// Compares a file's first bytes, whose checksum was verified before, with what they should be.
+    /// Checks a file's header against this identity. The caller has already verified its checksum.
     pub(crate) fn check_prefix(&self, kind: Kind, bytes: &[u8]) -> Prefix {
         if bytes.len() < PREFIX_BYTES || &bytes[..8] != kind.magic {
             return Prefix::NotAFile;
@@ -55,7 +55,7 @@ impl Identity {
     }
 }
 
-/// A slice of known length as an array; zeros where it is short.
+/// Copies a slice into an array, padding with zeros if it is too short.
 pub(crate) fn array<const N: usize>(bytes: &[u8]) -> [u8; N] {
     let mut array = [0; N];
     let length = bytes.len().min(N);

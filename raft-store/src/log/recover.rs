@@ -1,8 +1,8 @@
 //! Reads the log at startup and distinguishes a torn write from corruption.
 //!
-//! An incomplete last batch is a torn write and is discarded, whatever it contains. Any other damage is reported as corruption
-//! and never repaired. Recovery writes only to remove leftovers of interrupted operations; `Log::start` then makes what was read
-//! durable.
+//! An incomplete last batch is a torn write and is discarded, whatever it contains. Any other damage is
+//! reported as corruption and never repaired. Recovery writes only to remove leftovers of interrupted
+//! operations; `Log::start` then makes what was read durable.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -206,8 +206,8 @@ fn read_snapshot_and_log<'a, D: Disk>(
     })
 }
 
-/// The oldest segments that the snapshot at `index` makes obsolete, which a running log would drop one by one. A segment whose
-/// own or next header is invalid is left for `Replay` to check.
+/// The oldest segments that the snapshot at `index` makes obsolete, which a running log would drop one by
+/// one. A segment whose own or next header is invalid is left for `Replay` to check.
 fn covered<D: Disk>(
     disk: &D,
     identity: &Identity,
@@ -238,8 +238,8 @@ fn covered<D: Disk>(
     Ok(segments)
 }
 
-/// Replays all uncovered segments, and as many covered ones as it takes to find a batch, because the term and vote are stored
-/// only in batches.
+/// Replays all uncovered segments, and as many covered ones as it takes to find a batch, because the term and
+/// vote are stored only in batches.
 fn replay<'a, D: Disk>(
     disk: &D,
     identity: &'a Identity,
@@ -286,7 +286,8 @@ fn defer_large_deletions<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Resu
     Ok(obsolete_files)
 }
 
-/// The error for a store without segments: it never existed, its creation was interrupted, or only the snapshot is left.
+/// The error for a store without segments: it never existed, its creation was interrupted, or only the
+/// snapshot is left.
 fn missing_log_error(snapshot: &Snapshot) -> OpenError {
     match snapshot {
         // A restored or recovered cluster starts with a snapshot.
@@ -297,8 +298,8 @@ fn missing_log_error(snapshot: &Snapshot) -> OpenError {
     }
 }
 
-/// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file that the new one
-/// supersedes is about to be removed.
+/// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file
+/// that the new one supersedes is about to be removed.
 fn clean<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
     disk.sync_dir()?;
     if stale.is_empty() {
@@ -336,8 +337,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Batches are written only after the header is durable, so an invalid header followed by nothing but zeros means an
-    /// interrupted creation.
+    /// Batches are written only after the header is durable, so an invalid header followed by nothing but
+    /// zeros means an interrupted creation.
     fn broken_header(&mut self, name: &str, bytes: &[u8], is_last: bool) -> Result<(), OpenError> {
         let body = bytes.get(segment::HEADER_BYTES..).unwrap_or_default();
         if !is_last || body.iter().any(|byte| *byte != 0) {
@@ -419,8 +420,8 @@ impl Replay<'_> {
         let found = &mut self.found;
         for entry in batch.entries {
             if (1..=found.base.0).contains(&entry.index) {
-                // A new leader replaced the entries that precede this segment. The snapshot covers them, or the earlier segments
-                // would still exist.
+                // A new leader replaced the entries that precede this segment. The snapshot covers them, or
+                // the earlier segments would still exist.
                 found.entries.clear();
                 found.base = (entry.index - 1, 0);
                 found.last = found.base;
@@ -509,8 +510,8 @@ impl Found {
     }
 }
 
-/// Classifies an incomplete tail as a torn write (`Ok`) or as corruption. The segment's salt ensures that other data cannot be
-/// mistaken for a batch.
+/// Classifies an incomplete tail as a torn write (`Ok`) or as corruption. The segment's salt ensures that
+/// other data cannot be mistaken for a batch.
 fn classify_tail(
     name: &str,
     at: usize,

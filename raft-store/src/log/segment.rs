@@ -7,24 +7,24 @@ use crate::disk::SECTOR;
 /// Bytes before the first batch: one sector.
 pub(crate) const HEADER_BYTES: usize = SECTOR;
 pub(crate) const KIND: Kind = Kind { magic: b"skeinlog", version: 3 };
-/// The last segment of the start before, while it is written anew.
+/// The temporary name under which the previous run's last segment is rewritten.
 pub(crate) const TEMPORARY: &str = "log.new";
 const FIELDS_BYTES: usize = PREFIX_BYTES + 6 * 8 + 32;
 
 /// One log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Segment {
-    /// Counts the segments of this disk; the file's name.
+    /// The segment's serial number on this disk, which is also in its file name.
     pub(crate) ordinal: u64,
-    /// The sequence of its first batch.
+    /// The sequence number of its first batch.
     pub(crate) first_sequence: u64,
-    /// Which start of the log made it.
+    /// The log's start count when the segment was created.
     pub(crate) boot: u64,
     /// Index and term of the last entry before it.
     pub(crate) base: (u64, u64),
     /// The chain before its first batch.
     pub(crate) chain: Chain,
-    /// Mixed into every checksum in it, so that no stored value can pass for a batch.
+    /// Mixed into every batch checksum, so that no stored value can be mistaken for a batch.
     pub(crate) salt: u32,
     /// The file's length.
     pub(crate) length: u64,
@@ -39,7 +39,7 @@ pub(crate) fn ordinal(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_prefix("log-")?, 16).ok()
 }
 
-/// Gives a file's header the checksum that fits it (`crate::fuzzing`).
+/// Corrects the checksum of a segment's header, for `crate::fuzzing`.
 pub(crate) fn seal(bytes: &mut [u8]) {
     if bytes.len() >= HEADER_BYTES {
         let checksum = crc32c::crc32c(&bytes[..FIELDS_BYTES]);
@@ -70,7 +70,7 @@ impl Segment {
         bytes
     }
 
-    /// The header of a file's bytes, `None` if it is not whole. Whose file it is, the caller checks.
+    /// Decodes a segment's header. `None` if it is truncated or invalid. The caller checks the cluster and node IDs.
     pub(crate) fn decode_header(bytes: &[u8]) -> Option<Segment> {
         let header = bytes.get(..HEADER_BYTES)?;
         let (fields, rest) = header.split_at(FIELDS_BYTES);

@@ -10,15 +10,15 @@ use crate::state::State;
 
 pub(crate) const KIND: Kind = Kind { magic: b"skeinsnp", version: 1 };
 pub(crate) const TEMPORARY: &str = "snap.new";
-/// What was left of one that was being written, on its way out.
+/// The name of an unfinished snapshot that is being deleted.
 pub(crate) const OLD: &str = "snap.old";
-/// Bytes that are taken away at once. A gigabyte would hold the replica up for most of a second.
+/// The bytes deleted in one step. Deleting a gigabyte at once would block the replica for most of a second.
 pub(crate) const AT_ONCE: u64 = 16 << 20;
-/// Bytes of snapshot for each byte of log that is written meanwhile, …
+/// The bytes of snapshot to write for each byte of log written meanwhile.
 const PACE: usize = 16;
-/// … and how many times longer than usual a step may be.
+/// The maximum size of a step, as a multiple of the normal size.
 const LONGEST: usize = 16;
-/// Bytes that are in memory for it at a time: what is as long as a long step once stays the process's for ever.
+/// The maximum buffer size. Memory allocated for a whole long step would never be returned to the system.
 const AT_A_TIME: usize = 1 << 20;
 pub(super) const HEADER_BYTES: usize = PREFIX_BYTES + 8 + 4;
 pub(crate) fn name(index: u64) -> String {
@@ -30,18 +30,18 @@ pub(crate) fn index(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_prefix("snap-")?, 16).ok()
 }
 
-/// A file that is written aside, piece by piece, until it is put into place.
+/// A temporary file that is written in chunks and then renamed into place.
 pub(super) struct Aside {
     name: &'static str,
     pub(super) length: u64,
     /// Synced and read back up to here.
     pub(super) checked: u64,
-    /// Of what was written since.
+    /// The checksum of the data written after `checked`.
     checksum: u32,
 }
 
 impl Aside {
-    /// Makes the file anew.
+    /// Creates the file, replacing any existing one.
     pub(super) fn create<D: Disk>(disk: &mut D, name: &'static str) -> Result<Aside, DiskError> {
         if disk.list()?.iter().any(|there| there == name) {
             disk.remove(name)?;
@@ -57,7 +57,7 @@ impl Aside {
         Ok(())
     }
 
-    /// Makes what was written since the last time durable, and reads it back.
+    /// Syncs the data written since the last check, and verifies it by reading it back.
     pub(super) fn check<D: Disk>(&mut self, disk: &mut D) -> Result<(), LogError> {
         if !planted!(SnapshotNotSynced) {
             disk.sync(self.name)?;
@@ -80,7 +80,7 @@ impl Aside {
         Ok(())
     }
 
-    /// Puts the file, all of which was checked, into place as the snapshot at `index`; its length.
+    /// Renames the fully verified file to the snapshot at `index`, and returns its length.
     pub(super) fn put<D: Disk>(&self, disk: &mut D, index: u64) -> Result<u64, LogError> {
         disk.rename(self.name, &name(index))?;
         disk.sync_dir()?;
@@ -88,20 +88,20 @@ impl Aside {
     }
 }
 
-/// A snapshot on its way to the disk.
+/// A snapshot that is being written to disk.
 pub(super) struct Writing {
     encoder: Encoder,
     file: Aside,
-    /// The last entry in it.
+    /// The index of the snapshot's last entry.
     pub(super) index: u64,
-    /// Bytes of log at its begin.
+    /// The log's size when the snapshot was started.
     pub(super) log_bytes: u64,
-    /// And at the last step.
+    /// The log's size at the last step.
     seen: u64,
 }
 
 impl Writing {
-    /// Begins one. `sequence`: the last batch that is durable now; a log that ends before it has lost some.
+    /// Starts a snapshot. `sequence` is the last durable batch: a log that ends before it has lost data.
     pub(super) fn begin<D: Disk>(
         disk: &mut D,
         identity: &Identity,
@@ -115,15 +115,15 @@ impl Writing {
         Ok(Writing { encoder, file, index: state.applied_index, log_bytes, seen: log_bytes })
     }
 
-    /// How much the next step takes, of `least` bytes or more: the log that grows meanwhile, which a start has to read, is to stay small
-    /// against the snapshot.
+    /// The size of the next step, at least `least` bytes. It scales with the log's growth, so that the log
+    /// that startup must read stays small relative to the snapshot.
     pub(super) fn pace(&mut self, least: usize, log_bytes: u64) -> usize {
         let grown = log_bytes.saturating_sub(std::mem::replace(&mut self.seen, log_bytes));
         let wanted = usize::try_from(grown).unwrap_or(usize::MAX).saturating_mul(PACE);
         wanted.clamp(least, least.saturating_mul(LONGEST))
     }
 
-    /// Writes, syncs and reads back so many bytes; the snapshot's length once it is in place.
+    /// Writes, syncs and verifies about `bytes` bytes. Returns the snapshot's length once it is complete and in place.
     pub(super) fn step<D: Disk>(&mut self, disk: &mut D, bytes: usize) -> Result<Option<u64>, LogError> {
         let mut left = bytes;
         let mut ends = false;
@@ -155,7 +155,7 @@ pub(crate) fn encode(identity: &Identity, state: &State, sequence: u64) -> Vec<u
     bytes
 }
 
-/// The batch sequence in a snapshot file's header, `None` if that is not whole.
+/// The batch sequence number in a snapshot file's header. `None` if the header is truncated or invalid.
 pub(super) fn sequence(header: &[u8]) -> Option<u64> {
     let (fields, checksum) = header.get(..HEADER_BYTES)?.split_at(HEADER_BYTES - 4);
     (crc32c::crc32c(fields) == u32::from_le_bytes(array(checksum)))

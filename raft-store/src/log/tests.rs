@@ -19,7 +19,7 @@ fn batch(commit: u64, entries: Vec<Entry>) -> Batch {
     Batch { hard_state: HardState { term: 2, vote: 9, commit }, entries }
 }
 
-/// A log of a first node with entries 2 to `last`, one batch each.
+/// The log of a cluster's first node, with entries 2 to `last` in one batch each.
 fn log_with(disk: &MemDisk, last: u64) -> Log<MemDisk> {
     let mut log = Log::create(disk.clone(), OURS, SEGMENT, 5, Some(&State::first(NodeId(9)))).unwrap();
     for index in 2..=last {
@@ -74,7 +74,7 @@ fn a_torn_last_batch_is_cut_wherever_it_tears() {
         disk.crash(seed);
         let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert!(found.last == (5, 2) || found.last == (6, 2), "seed {seed}: {:?}", found.last);
-        // And the cut log can be continued.
+        // The truncated log can be continued.
         let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
         let next = log.last.0 + 1;
         log.append(batch(5, vec![entry(next, 2, 10)])).unwrap();
@@ -87,7 +87,7 @@ fn a_torn_last_batch_is_cut_wherever_it_tears() {
 fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
-    // The best an outsider can do: a batch that is right but for the salt.
+    // The best forgery that a client can make: a batch that is valid except for the salt.
     let (forged, _) = batch(5, vec![entry(7, 2, 10)]).encode(99, &log.chain, 0);
     let data: Vec<u8> = forged.iter().copied().cycle().take(forged.len() * 8).collect();
     let (bytes, _) = batch(5, vec![Entry { data, ..entry(6, 2, 0) }]).encode(
@@ -96,7 +96,7 @@ fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
         log.current().salt,
     );
     let name = newest_segment(&disk);
-    // Only the later pages landed.
+    // Only the later part of the write reached the disk.
     let mut torn = bytes;
     torn[..64].fill(0);
     log.disk.write_at(&name, log.end, &torn).unwrap();
@@ -210,7 +210,7 @@ fn a_big_snapshot_that_is_not_needed_any_more_goes_bit_by_bit() {
     const BIG: u64 = 5 * snapfile::AT_ONCE / 2;
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
-    // Left by a start before, and by a crash in the midst of writing one.
+    // Leftovers of an earlier run, and of a crash while writing a snapshot.
     for name in ["snap-0000000000000000", snapfile::TEMPORARY] {
         disk.clone().create(name, BIG).unwrap();
     }
@@ -244,7 +244,7 @@ fn a_snapshot_keeps_ahead_of_the_log_that_grows_meanwhile() {
     assert_eq!(writing.pace(100, 9_000), 1_600, "a step has an end");
 }
 
-/// More than is read on the caller's thread alone.
+/// A state that is large enough to be read on several threads.
 fn state_of_many(applied_index: u64) -> State {
     let many = (0..500u64).map(|n| {
         let revision = crate::ids::Revision(n);
@@ -256,7 +256,7 @@ fn state_of_many(applied_index: u64) -> State {
 
 #[test]
 fn what_cannot_be_read_is_not_taken_for_damage() {
-    // Of a small state all reads come one after the other, of a big one the log's come beside it.
+    // With a small state all reads are sequential. With a large one, the log is read concurrently.
     let mut files = std::collections::BTreeSet::new();
     for state in [State { applied_index: 30, applied_term: 2, ..State::first(NodeId(9)) }, state_of_many(30)]
     {
@@ -327,7 +327,7 @@ fn segments_that_the_snapshot_covers_are_not_read_and_go_later() {
     }
     assert!(!disk.list().unwrap().contains(&names[covered - 1]));
     assert_eq!(reopen(&disk).unwrap().last, (60, 2));
-    // The first that is needed is judged as ever.
+    // The first segment that is still needed is verified as usual.
     disk.flip(&names[covered], segment::HEADER_BYTES + 30, 4);
     assert!(matches!(reopen(&disk), Err(OpenError::Corrupt { .. })));
 }
@@ -339,7 +339,7 @@ fn term_and_vote_are_found_where_only_covered_segments_have_batches() {
     let state = State { applied_index: 60, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 60).unwrap();
     drop(log);
-    // Two starts that wrote nothing: the newest segments are empty, and the snapshot covers all others.
+    // Two restarts without writes: the newest segments are empty, and the snapshot covers all others.
     for seed in [6, 7] {
         let found = reopen(&disk).unwrap();
         assert_eq!((found.hard_state.term, found.hard_state.vote, found.last), (2, 9, (60, 2)));
@@ -458,7 +458,7 @@ proptest! {
     }
 }
 
-/// Either refused, or a prefix of what was written.
+/// Checks that the log is either rejected or a prefix of what was written.
 fn check_prefix(disk: &MemDisk) {
     if let Ok(found) = reopen(disk) {
         let expected = (2..).take(found.entries.len()).map(|index| entry(index, 2, 40));

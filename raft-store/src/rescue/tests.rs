@@ -22,13 +22,13 @@ fn transact(sequence: u64, transaction: Transaction) -> Command {
     Command::Transact { session: SessionId(9), sequence, epoch: None, transaction }
 }
 
-/// Proposes and takes what comes of it.
+/// Proposes a command and returns the effects.
 fn propose(replica: &mut Replica<MemDisk>, now: u64, command: Command) -> Vec<Effect> {
     replica.handle(Millis(now), Input::Propose { id: ProposalId(now), command });
     replica.advance(Millis(now)).unwrap()
 }
 
-/// An only voter that wrote a few keys.
+/// A sole voter that has written a few keys.
 fn store() -> (MemDisk, View) {
     let disk = MemDisk::new();
     let mut replica = Replica::create_first(disk.clone(), config(1, OLD)).unwrap();
@@ -71,7 +71,7 @@ fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
 
 #[test]
 fn the_tail_that_was_not_confirmed_is_kept() {
-    // A voter of three whose entries nobody has acknowledged: an append of the leader's that reached only its disk.
+    // A voter with an uncommitted entry that reached only its own disk.
     let mut world = MemDisk::new();
     let mut replica = Replica::create_first(world.clone(), config(1, OLD)).unwrap();
     replica.advance(Millis(1)).unwrap();

@@ -16,7 +16,7 @@ use crate::state::sessions::{Session, SessionRecord};
 use crate::state::{Change, Entry, State};
 use crate::version::Version;
 
-/// The lists of a state, in their order.
+/// The lists in a snapshot, in order.
 #[derive(Clone, Copy)]
 enum List {
     Objects,
@@ -36,24 +36,24 @@ impl List {
     }
 }
 
-/// What comes next.
+/// The next item to decode.
 #[derive(Clone, Copy)]
 enum Place {
     Form,
     Version,
     Head,
     Length(List),
-    /// So many more of this list.
+    /// This many items of the list remain.
     Items(List, usize),
     Over,
 }
 
-/// The objects of a state that grows, in their order and with their sum.
+/// The objects decoded so far, in key order, with their checksum.
 #[derive(Default)]
 pub(super) struct Summed {
     ordered: Objects,
     content: Content,
-    /// Another state's: what is the same in both lies in memory once.
+    /// The objects of another state. Entries that are equal in both share memory.
     others: Objects,
 }
 
@@ -70,7 +70,7 @@ impl Summed {
     }
 }
 
-/// The checksum of all bytes but for the last, which should be it.
+/// The running checksum of all bytes except the last four, which should contain it.
 #[derive(Default)]
 pub(super) struct Seal {
     checksum: u32,
@@ -78,7 +78,7 @@ pub(super) struct Seal {
 }
 
 impl Seal {
-    /// Takes the next bytes.
+    /// Adds the next bytes.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         let before = (self.last.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
         let passed = before.min(self.last.len());
@@ -94,16 +94,16 @@ impl Seal {
     }
 }
 
-/// A state that grows.
+/// Builds a state from the chunks of a snapshot.
 pub(crate) struct Decoder {
     state: State,
     objects: Summed,
-    /// Not among the objects yet.
+    /// Decoded entries that have not been added to `objects` yet.
     fresh: Vec<Entry>,
     place: Place,
-    /// Not decoded yet: the begin of something longer, and the last bytes, which may be the checksum.
+    /// Undecoded bytes: the start of an incomplete item, and the last bytes, which may be the checksum.
     buffer: Vec<u8>,
-    /// How long the buffer must be before it is worth another look.
+    /// The buffer length at which decoding is worth trying again.
     wanted: usize,
     seal: Seal,
     trailing: usize,
@@ -125,25 +125,27 @@ impl Decoder {
         }
     }
 
-    /// The same, where much of the state is likely to be among these objects already.
+    /// Like `new`, but shares memory with `others`, which probably contains much of the state already.
     pub(crate) fn beside(others: Objects) -> Decoder {
         Decoder { objects: Summed { others, ..Summed::default() }, ..Decoder::new() }
     }
 
-    /// Takes the next bytes.
+    /// Decodes the next bytes.
     pub(crate) fn take(&mut self, bytes: &[u8]) {
         self.seal.add(bytes);
         self.parse(bytes);
         self.objects.add(self.fresh.drain(..));
     }
 
-    /// Takes the next bytes and gives out the objects in them: whoever asks adds up both for `finish_with`.
+    /// Decodes the next bytes and returns their objects. The caller accumulates the objects and the checksum
+    /// for `finish_with`.
     pub(super) fn take_apart(&mut self, bytes: &[u8]) -> Vec<Entry> {
         self.parse(bytes);
         std::mem::take(&mut self.fresh)
     }
 
-    /// Copies first, and reads the copy: what another processor wrote comes faster at a stretch than entry by entry.
+    /// Copies the bytes before decoding them, because data written by another CPU is faster to read in bulk
+    /// than entry by entry.
     fn parse(&mut self, bytes: &[u8]) {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
@@ -153,19 +155,19 @@ impl Decoder {
         self.buffer = buffer;
     }
 
-    /// What makes a state of these bytes impossible.
+    /// The decoding error so far, if any.
     pub(crate) fn error(&self) -> Option<&CodecError> {
         self.error.as_ref()
     }
 
-    /// The state, once all bytes were taken apart, of the objects that were in them.
+    /// Like `finish`, with the objects and checksum that the caller of `take_apart` accumulated.
     pub(super) fn finish_with(self, objects: Summed, seal: Seal) -> Result<State, SnapshotError> {
         Decoder { objects, seal, ..self }.finish()
     }
 
-    /// The state, once all bytes were taken.
+    /// Returns the state after the last chunk.
     pub(crate) fn finish(mut self) -> Result<State, SnapshotError> {
-        // A wrong checksum says more than what was made of wrong bytes.
+        // Report a checksum mismatch first, because it explains any decoding error.
         if !self.seal.is_right() {
             return Err(SnapshotError::Checksum);
         }
@@ -182,9 +184,9 @@ impl Decoder {
         }
     }
 
-    /// Takes all that is whole; how much that was.
+    /// Decodes all complete items, and returns the number of bytes consumed.
     fn take_parts(&mut self, bytes: &[u8]) -> usize {
-        // What follows the state's end is never too short to be looked at.
+        // Reset the threshold, so that even a few trailing bytes are detected.
         self.wanted = 0;
         let mut at = 0;
         while self.error.is_none() {
@@ -205,7 +207,7 @@ impl Decoder {
         bytes.len()
     }
 
-    /// One part.
+    /// Decodes one item.
     fn part(&mut self, bytes: &[u8]) -> Result<Part<()>, CodecError> {
         Ok(match self.place {
             Place::Form => codec::part::<u8>(bytes)?.try_map(|form| self.begin(form))?,

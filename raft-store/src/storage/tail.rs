@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
 
-/// Length of a block; a longer entry has one of its own.
+/// The size of a block. A larger entry gets its own block.
 const BLOCK: usize = 256 << 10;
 
-/// Marks for which there may be room without their being needed.
+/// The capacity up to which `marks` is never shrunk.
 const SPARE: usize = 4_096;
 
-/// Where an entry is, and what is not bytes of it.
+/// An entry's location and metadata.
 #[derive(Clone)]
 struct Mark {
     term: u64,
@@ -32,7 +32,7 @@ impl Mark {
 /// Entries of consecutive indexes.
 #[derive(Clone, Default)]
 pub(crate) struct Tail {
-    /// The first entry's.
+    /// The first entry's index.
     index: u64,
     marks: VecDeque<Mark>,
     blocks: VecDeque<Vec<u8>>,
@@ -50,17 +50,17 @@ impl Tail {
         self.marks.is_empty()
     }
 
-    /// What they count for.
+    /// The total size of the entries, including a fixed overhead for each.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// What those from this place on count for.
+    /// The size of the entries from position `at` on.
     pub(crate) fn bytes_from(&self, at: usize) -> u64 {
         self.marks.range(at.min(self.marks.len())..).map(Mark::weight).sum()
     }
 
-    /// Adds the entry after the last one: its index is that place's, but for the first.
+    /// Appends an entry. Its index follows from its position, except for the first entry.
     pub(crate) fn push(&mut self, entry: &Entry) {
         if self.marks.is_empty() {
             self.index = entry.index;
@@ -86,7 +86,7 @@ impl Tail {
         self.marks.push_back(mark);
     }
 
-    /// Takes away the first entry: its index and term.
+    /// Removes the first entry, and returns its index and term.
     pub(crate) fn pop_front(&mut self) -> Option<(u64, u64)> {
         let mark = self.marks.pop_front()?;
         self.bytes -= mark.weight();
@@ -101,13 +101,13 @@ impl Tail {
         Some((self.index - 1, mark.term))
     }
 
-    /// Keeps the first `length`.
+    /// Keeps the first `length` entries.
     pub(crate) fn truncate(&mut self, length: usize) {
         while self.marks.len() > length
             && let Some(mark) = self.marks.pop_back()
         {
             self.bytes -= mark.weight();
-            // A block that this entry began goes with it: the next one may be too long for it.
+            // If this entry starts a block, drop the block too, because the next entry may not fit in it.
             self.blocks.truncate((mark.block - self.block) as usize + usize::from(mark.at > 0));
             if mark.at > 0
                 && let Some(block) = self.blocks.back_mut()
@@ -125,18 +125,18 @@ impl Tail {
         *self = Tail::default();
     }
 
-    /// The term of the entry at this place.
+    /// The term of the entry at position `at`.
     pub(crate) fn term(&self, at: usize) -> Option<u64> {
         self.marks.get(at).map(|mark| mark.term)
     }
 
-    /// The entries from this place on.
+    /// The entries from position `at` on.
     pub(crate) fn from(&self, at: usize) -> impl Iterator<Item = Entry> + '_ {
         let marks = self.marks.range(at.min(self.marks.len())..);
         marks.zip(self.index + at as u64..).map(|(mark, index)| self.entry(mark, index))
     }
 
-    /// How many of the entries from `at` to before `end` count for no more than `limit`; one at least, if there is one.
+    /// How many of the entries in `at..end` fit in `limit` bytes. At least one, unless the range is empty.
     pub(crate) fn fit(&self, at: usize, end: usize, limit: u64) -> usize {
         let mut size = 0u64;
         let fits = |mark: &&Mark| {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     proptest! {
-        /// It holds what a plain list of entries would, whatever comes and goes at both ends, and no more blocks than they need.
+        /// A `Tail` behaves like a plain list under any changes at both ends, and keeps no more blocks than it needs.
         #[test]
         fn it_is_a_list(steps in proptest::collection::vec((0..4u8, 0..6usize, 0..400_000usize), 1..60)) {
             let mut tail = Tail::default();
@@ -203,7 +203,7 @@ mod tests {
                         next = list.back().map_or(next, |last| last.index + 1);
                     }
                     _ => for n in 0..count {
-                        // Most are short.
+                        // Most entries are short.
                         let entry = entry(next, n as u64 + 1, if n == 0 { length } else { length % 700 });
                         tail.push(&entry);
                         list.push_back(entry);
@@ -229,12 +229,12 @@ mod tests {
             tail.truncate(0);
             assert!(tail.blocks.is_empty(), "after {length} bytes");
         }
-        // What was before them in the block is gone already.
+        // The earlier entry in the block has already been removed.
         [300_000, 0].into_iter().for_each(|length| tail.push(&entry(7, 1, length)));
         tail.pop_front();
         tail.truncate(0);
         assert!(tail.blocks.is_empty());
-        // An entry without bytes lies where the next one does.
+        // An empty entry has the same offset as the next one.
         [(1, 0), (2, 10)].into_iter().for_each(|(term, length)| tail.push(&entry(7, term, length)));
         tail.truncate(1);
         tail.push(&entry(8, 3, 10));

@@ -42,18 +42,19 @@ fn a_crash_at_any_point_of_creation_leaves_nothing_or_all() {
     }
 }
 
-/// A process that ended between a write and its sync, or after one that failed, left a batch that is read and is not durable.
+/// A process that exits between a write and its sync, or after a failed sync, leaves a batch that is readable
+/// but not durable.
 #[test]
 fn what_was_found_is_durable_once_the_log_is_started() {
     for failed in [false, true] {
-        // A batch as long as its segment leaves no tail to cut either.
+        // The larger batch fills its segment, so there is no tail to truncate either.
         for size in [40, 3 * SEGMENT as usize] {
             let disk = MemDisk::new();
             let mut log = log_with(&disk, 5);
             let last = batch(5, vec![entry(6, 2, size)]);
             match failed {
                 true => {
-                    // A longer batch begins a segment of its own first, which takes three syncs.
+                    // A larger batch first starts a new segment, which takes three syncs.
                     disk.fail_sync(Some(if log.fits(&last) { 0 } else { 3 }));
                     log.append(last).unwrap_err();
                     disk.fail_sync(None);
@@ -96,7 +97,7 @@ fn a_crash_at_any_point_of_a_start_loses_nothing() {
     }
 }
 
-/// A full disk without a reserve, whose cache alone has the last batch, with entry 21.
+/// A full disk without a reserve. The last batch, with entry 21, is only in the page cache.
 fn killed_before_a_sync() -> MemDisk {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 20);
@@ -106,7 +107,7 @@ fn killed_before_a_sync() -> MemDisk {
     drop(log);
     disk.clone().remove(RESERVE).unwrap();
     disk.clone().sync_dir().unwrap();
-    // Enough for a short segment, and not for the last one's copy.
+    // Enough space for a short segment, but not for a copy of the last one.
     disk.set_capacity(Some(disk.used() + SEGMENT / 2));
     disk
 }

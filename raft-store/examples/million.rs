@@ -41,7 +41,7 @@ fn main() {
     if only == Some("fill") {
         return;
     }
-    // In processes of their own, as agents start.
+    // Reopen in separate processes, as a starting agent would.
     for _ in 0..3 {
         let own = std::env::current_exe().unwrap();
         let again = process::Command::new(own).arg(&directory).args([&objects.to_string(), "again"]).status();
@@ -88,7 +88,7 @@ fn fill(directory: &Path, objects: u64) -> (Replica<FileDisk>, Clock) {
     (replica, clock)
 }
 
-/// What is under way in the background ends while nothing else happens.
+/// Runs idle rounds until the background work has finished.
 fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<FileDisk>, Clock)) {
     let files = || std::fs::read_dir(directory).unwrap().flatten().map(|entry| entry.file_name());
     let begun = Instant::now();
@@ -96,7 +96,7 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
     while begun.elapsed().as_secs() < 60 && rounds < 100 {
         replica.handle(clock.now(), Input::Tick);
         clock.advance(&mut replica);
-        // Then the segments that it covers, one in a round.
+        // After the snapshot is written, the segments that it covers are deleted, one per round.
         rounds += u32::from(!files().any(|name| name == "snap.new"));
     }
     println!("the longest advance took {} ms", clock.longest_ms);
@@ -105,7 +105,8 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
     bound(objects, most);
 }
 
-/// At most twice the objects' own bytes, beside the log and the history, which have bounds of their own.
+/// Checks that memory use is at most twice the objects' size, plus an allowance for the log and the history,
+/// which have their own limits.
 fn bound(objects: u64, most_mb: u64) {
     let allowed = 2 * objects / 1_000 + 50;
     assert!(most_mb <= allowed, "{most_mb} MB for {objects} objects of 1 KB; the limit is {allowed} MB");
@@ -131,7 +132,7 @@ fn reopen(directory: &Path, objects: u64) {
     let mut replica = Replica::open(FileDisk::open(directory).unwrap(), config()).unwrap();
     let opened = begun.elapsed().as_millis();
     let mut clock = Clock { began: begun, longest_ms: 0 };
-    // As in an agent: a store is opened on the main thread, and the replica then has its own, and with it a heap.
+    // As in an agent, the store is opened on the main thread, and the replica then runs on its own thread and heap.
     let apply = std::thread::Builder::new().name("replica".into());
     let apply = apply.spawn(move || {
         clock.advance(&mut replica);
@@ -145,14 +146,14 @@ fn reopen(directory: &Path, objects: u64) {
     bound(objects, most);
 }
 
-/// User and system time of this process, in clock ticks of 10 ms.
+/// This process's user and system CPU time in milliseconds, from clock ticks of 10 ms.
 fn processor_ms() -> u64 {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields = text.rsplit(')').next().unwrap().split_whitespace();
     fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum()
 }
 
-/// Resident now and at most, in MB.
+/// The current and peak resident memory, in MB.
 fn memory() -> (u64, u64) {
     let text = std::fs::read_to_string("/proc/self/status").unwrap();
     let of = |name: &str| {

@@ -12,44 +12,44 @@ use crate::command::Command;
 use crate::limits;
 use crate::version::{Supported, Version};
 
-/// Bytes that are not what they should be.
+/// Data that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Written by a newer version.
     #[error("format version {0} is newer than this binary supports; upgrade skein on this node")]
     Version(u8),
-    /// A command that a newer cluster version brought.
+    /// A command that was introduced by a newer cluster version.
     #[error(
         "the data requires cluster version {needed}, but this binary supports up to {newest}; upgrade skein on this node"
     )]
     ClusterVersion {
-        /// The version that brought it.
+        /// The version that introduced the command.
         needed: Version,
-        /// The newest that is known here.
+        /// The newest version that this binary supports.
         newest: Version,
     },
     /// Not decodable, or longer than the limit.
     #[error("cannot decode the data: {0}")]
     Malformed(String),
-    /// Something follows the end.
+    /// Extra bytes follow the value.
     #[error("{0} unexpected trailing bytes")]
     Trailing(usize),
 }
 
-/// The command as it stands in the log. First the cluster version that brought it, so that a binary that does not know it can say what it
-/// lacks.
+/// Encodes a command for the log. The first byte is the cluster version that introduced the command, so that
+/// an older binary can report which version it needs.
 pub(crate) fn encode_command(command: &Command) -> Vec<u8> {
     let mut bytes = vec![u8::try_from(command.needs().0).unwrap_or(u8::MAX)];
     encode_into(command, &mut bytes);
     bytes
 }
 
-/// The command of a log entry.
+/// Decodes the command in a log entry.
 pub fn decode_command(bytes: &[u8]) -> Result<Command, CodecError> {
     decode_command_for(bytes, Supported::OURS.newest)
 }
 
-/// The command of a log entry, for a binary that supports cluster versions up to `newest`.
+/// Decodes the command in a log entry, for a binary that supports cluster versions up to `newest`.
 pub(crate) fn decode_command_for(bytes: &[u8], newest: Version) -> Result<Command, CodecError> {
     let (&needed, rest) = bytes.split_first().ok_or_else(|| CodecError::Malformed("empty".to_owned()))?;
     let needed = Version(u32::from(needed));
@@ -69,11 +69,11 @@ pub(crate) fn encode_into<T: Encode>(value: &T, bytes: &mut Vec<u8>) {
         .expect("encoding plain data into a vector cannot fail");
 }
 
-/// What the bytes that are there hold of something.
+/// The result of decoding a value from input that may be incomplete.
 pub(crate) enum Part<T> {
-    /// All of it, and how long it is.
+    /// The value and its encoded length.
     Whole(T, usize),
-    /// At least so many bytes are missing.
+    /// At least this many bytes are missing.
     Short(usize),
 }
 
@@ -93,7 +93,8 @@ impl<T> Part<T> {
     }
 }
 
-/// One part of a state from the begin of `bytes`. None is longer than a command's parts, but for a change, which holds two entries.
+/// Decodes one item of a snapshot from the start of `bytes`. No item is larger than the parts of a command,
+/// except a change, which holds two entries.
 pub(crate) fn part<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<Part<T>, CodecError> {
     let config = bincode::config::standard().with_limit::<{ limits::COMMAND_CLAIM }>();
     match bincode::borrow_decode_from_slice(bytes, config) {
@@ -103,7 +104,7 @@ pub(crate) fn part<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<Part<
     }
 }
 
-/// Reads a length and so many bytes straight into where they stay: a state has millions of them.
+/// Decodes length-prefixed bytes directly into their final allocation, because a state has millions of them.
 pub(crate) fn shared_bytes<D: Decoder>(decoder: &mut D) -> Result<Arc<[u8]>, DecodeError> {
     let length = u64::decode(decoder)?;
     let length = usize::try_from(length).map_err(|_| DecodeError::OutsideUsizeRange(length))?;
@@ -115,7 +116,7 @@ pub(crate) fn shared_bytes<D: Decoder>(decoder: &mut D) -> Result<Arc<[u8]>, Dec
     Ok(bytes)
 }
 
-/// Decodes the whole of `bytes`, claiming at most `LIMIT` bytes of memory for what it announces.
+/// Decodes all of `bytes`, allocating at most `LIMIT` bytes for the lengths that the input declares.
 pub(crate) fn decode<T: Decode<()>, const LIMIT: usize>(bytes: &[u8]) -> Result<T, CodecError> {
     let config = bincode::config::standard().with_limit::<LIMIT>();
     let (value, used) = bincode::decode_from_slice(bytes, config)

@@ -15,11 +15,11 @@ use crate::limits;
 use crate::state::objects::{Objects, weight};
 use crate::version::{Supported, Version};
 
-/// A key: bytes, ordered as bytes.
+/// A key: a byte string, ordered bytewise.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
 pub struct Key(pub Arc<[u8]>);
 
-/// A value: bytes.
+/// A value: an opaque byte string.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Encode)]
 pub struct Value(pub Arc<[u8]>);
 
@@ -56,7 +56,7 @@ impl std::borrow::Borrow<[u8]> for Key {
     }
 }
 
-/// What the log carries. A replica that meets a variant it does not know stops with a message.
+/// A command in the log. A replica that finds an unknown variant stops with an error.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
     /// A leader's first entry: the epoch becomes `term`. Proposed by the replica itself, never by the driver.
@@ -64,12 +64,12 @@ pub enum Command {
         /// The leader's term.
         term: u64,
     },
-    /// Begins a session; opening an open one changes nothing.
+    /// Opens a session. Does nothing if it is already open.
     OpenSession {
-        /// Fresh for each boot of an agent.
+        /// A new ID for each start of an agent.
         session: SessionId,
     },
-    /// Ends a session and forgets its answers.
+    /// Closes a session and discards its stored results.
     CloseSession {
         /// The session to end.
         session: SessionId,
@@ -78,33 +78,34 @@ pub enum Command {
     Transact {
         /// The session, which must be open.
         session: SessionId,
-        /// The request's number in its session.
+        /// The request's sequence number within its session.
         sequence: u64,
-        /// Refused unless this is the current epoch. `None` for commands that are not a leader's decision.
+        /// The command is rejected unless this is the current epoch. `None` for commands that are not a
+        /// leader's decision.
         epoch: Option<Epoch>,
-        /// What to do.
+        /// The compares and writes.
         transaction: Transaction,
     },
-    /// Forgets the history at and below `floor` (never above the current revision, never backwards).
+    /// Discards the history at and below `floor`. The floor never exceeds the current revision or moves backwards.
     Compact {
         /// Watches may resume after this revision and later ones.
         floor: Revision,
-        /// Refused unless this is the current epoch.
+        /// The command is rejected unless this is the current epoch.
         epoch: Epoch,
     },
-    /// Removes keys whose time to live is over, each only if it was not changed since.
+    /// Removes keys whose TTL has expired, except those that have changed in the meantime.
     Expire {
         /// The keys, and the revisions at which they were last changed.
         keys: Vec<(Key, Revision)>,
-        /// Refused unless this is the current epoch.
+        /// The command is rejected unless this is the current epoch.
         epoch: Epoch,
     },
-    /// Raises the cluster's version, never lowers it. From cluster version 2 on, which it brings: proposed only once every member
-    /// supports the new version.
+    /// Raises the cluster version; it is never lowered. Introduced in cluster version 2, and also used to
+    /// reach that version. Proposed only once every node supports the new version.
     SetVersion {
         /// The new version.
         version: Version,
-        /// Refused unless this is the current epoch.
+        /// The command is rejected unless this is the current epoch.
         epoch: Epoch,
     },
 }
@@ -112,22 +113,23 @@ pub enum Command {
 /// If all compares hold, all operations take effect at one new revision; otherwise none does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Transaction {
-    /// All must hold.
+    /// Conditions that must all hold.
     pub compares: Vec<Compare>,
-    /// In order; of several on one key the last counts. Operations that change nothing make no revision.
+    /// The writes, in order. If several affect one key, the last one wins. Writes that change nothing create
+    /// no revision.
     pub ops: Vec<Op>,
 }
 
 /// One condition on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Compare {
-    /// The key looked at.
+    /// The key to check.
     pub key: Key,
-    /// What must be found.
+    /// The key's expected state.
     pub expect: Expect,
 }
 
-/// What a compare demands.
+/// The condition of a compare.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Expect {
     /// The key has no entry.
@@ -136,33 +138,33 @@ pub enum Expect {
     Present,
     /// The entry was last changed at exactly this revision.
     ModRevision(Revision),
-    /// The entry was made at exactly this revision (and not deleted since).
+    /// The entry was created at exactly this revision (and not deleted since).
     CreateRevision(Revision),
 }
 
 /// One write.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Op {
-    /// Sets the key. The same bytes again change nothing.
+    /// Sets the key. Writing the same value again is not a change.
     Put {
         /// The key.
         key: Key,
         /// Its new value.
         value: Value,
     },
-    /// Removes the key. An absent one changes nothing.
+    /// Removes the key. Does nothing if it is absent.
     Delete {
         /// The key.
         key: Key,
     },
-    /// Sets the key for a time: the leader removes it when it has applied this so many seconds ago, or been elected so many
-    /// seconds ago. Done again it counts anew, with the same bytes too; a `Put` ends the time, and the key stays.
+    /// Sets the key with a TTL. The leader removes the key `seconds` after it applied this write or was elected,
+    /// whichever is later. Repeating the write restarts the TTL, even with the same value. A `Put` clears the TTL.
     PutFor {
         /// The key.
         key: Key,
         /// Its new value.
         value: Value,
-        /// How long it stays.
+        /// The TTL.
         seconds: u32,
     },
 }
@@ -176,19 +178,19 @@ impl Op {
     }
 }
 
-/// The answer to a proposal.
+/// The result of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     /// Done. `revision` is the new one, or the current one if nothing changed.
     Applied {
         /// The store's revision afterwards.
         revision: Revision,
-        /// Whether a new revision was made.
+        /// Whether a new revision was created.
         changed: bool,
     },
     /// A compare did not hold; nothing was written.
     CompareFailed {
-        /// Which compare, counted from 0.
+        /// The zero-based index of the failed compare.
         index: u32,
         /// Its key.
         key: Key,
@@ -197,20 +199,20 @@ pub enum Outcome {
     },
     /// The command's epoch is not the current one; nothing was written.
     StaleEpoch {
-        /// The epoch that counts.
+        /// The current epoch.
         current: Epoch,
     },
-    /// The session is not open (any more). Whether an earlier try took effect is unknown.
+    /// The session is not open, or no longer open. Whether an earlier attempt took effect is unknown.
     UnknownSession,
-    /// The sequence has left the session's window. Whether it took effect is unknown.
+    /// The sequence number is older than the session's window. Whether the request took effect is unknown.
     SequenceBelowWindow,
-    /// This replica does not lead; nothing was proposed.
+    /// This replica is not the leader; nothing was proposed.
     NotLeader {
-        /// Who leads, as far as this replica knows.
+        /// The leader, if this replica knows it.
         leader: Option<NodeId>,
     },
-    /// Leadership was lost before the commit was seen. Whether it took or will take effect is unknown: repeat it
-    /// with the same (session, sequence).
+    /// Leadership was lost before the commit was seen. Whether the command took or will take effect is
+    /// unknown: retry it with the same session and sequence number.
     Lost,
     /// The membership change is complete.
     MembersChanged {
@@ -226,13 +228,13 @@ pub enum Outcome {
 /// Why nothing was proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, thiserror::Error)]
 pub enum Refusal {
-    /// Too many bytes wait for their commit.
+    /// Too many bytes of proposals are waiting to be committed.
     #[error("too many writes are waiting to be synced by a quorum; try again shortly")]
     Busy,
-    /// The leader is handing over.
+    /// The leader is transferring leadership.
     #[error("the leader is transferring leadership to another node; try again shortly")]
     HandingOver,
-    /// A key, a value, or the whole is too long, or the key is empty.
+    /// A key, a value or the whole request is too large, or a key is empty.
     #[error(
         "invalid request size: a key must be 1 byte to 4 KiB, a value at most 2 MiB, and the whole request at most 4 MiB"
     )]
@@ -240,7 +242,7 @@ pub enum Refusal {
     /// Only the replica itself proposes epochs.
     #[error("only the leader's replica can propose an epoch; omit this command")]
     NotForDrivers,
-    /// One membership change at a time.
+    /// Another membership change is in progress.
     #[error("another membership change is in progress; wait until it has finished")]
     ChangeInProgress,
     /// The change is empty, contradicts itself, or leaves no voter.
@@ -249,21 +251,21 @@ pub enum Refusal {
     /// A leader does not remove or demote itself.
     #[error("the leader cannot remove or demote itself; transfer leadership first")]
     LeaderWouldLeave,
-    /// raft dropped the change in favour of another one.
+    /// Raft dropped the change in favour of another one.
     #[error("the membership change was superseded by another one; check the current members and try again")]
     Overtaken,
-    /// The leader's disk has no room.
+    /// The leader's disk is full.
     #[error(
         "the leader's disk is full: writes are rejected, but existing data is safe. Free some space on the leader"
     )]
     DiskFull,
-    /// Not every member's binary knows it.
+    /// The command needs a version that the cluster has not reached, or that this binary does not support.
     #[error(
         "this requires a newer cluster version than the cluster has or this node supports: upgrade skein on all nodes; 'skein \
          cluster status' lists the nodes to upgrade"
     )]
     Version,
-    /// The state is as big as it may be.
+    /// The state has reached its size limit.
     #[error(
         "the cluster's objects have reached the storage limit of 1.5 GiB: delete some before creating more. Updates and \
          deletions still work"
@@ -272,7 +274,8 @@ pub enum Refusal {
 }
 
 impl Command {
-    /// The cluster version that brought it: a replica that does not support that stops when it meets it in the log.
+    /// The cluster version that introduced this command. A replica that does not support that version stops
+    /// when it finds the command in the log.
     pub fn needs(&self) -> Version {
         match self {
             Command::SetVersion { .. } => Version(2),
@@ -285,7 +288,8 @@ impl Command {
         }
     }
 
-    /// Whether a cluster of this version may have it in its log. What raises the version comes before it.
+    /// Whether this command is allowed at the `current` cluster version. `SetVersion` precedes the version
+    /// that it sets, so it only has to be supported by this binary.
     pub(crate) fn fits(&self, current: Version, supported: &Supported) -> bool {
         match self {
             Command::SetVersion { version, .. } => supported.holds(*version),
@@ -293,9 +297,10 @@ impl Command {
         }
     }
 
-    /// Whether there is room for it beside these objects, which may take `most` bytes. What makes them no bigger always has it. Beyond that no key is
-    /// added, but what is there may grow by a twelfth of all, as an object's end takes a few changes; and by another one what a leader decides:
-    /// that a machine is dead, and what takes the place of its pods.
+    /// Whether the command fits within the limit of `most` bytes for all objects. A command that does not
+    /// increase their size always fits. At the limit no key can be added, but existing keys may grow by
+    /// another twelfth of it, because deleting an object takes a few updates. A leader's decisions get a
+    /// further twelfth, so that it can mark a node dead and replace its pods.
     pub(crate) fn has_room(&self, objects: &Objects, most: u64) -> bool {
         let Command::Transact { epoch, transaction, .. } = self else { return true };
         let used = objects.bytes();
@@ -317,7 +322,7 @@ impl Command {
         used < most + reserve || comes <= goes
     }
 
-    /// Whether keys, values and counts are within the limits. The encoded length is checked apart.
+    /// Whether keys, values and counts are within the limits. The encoded length is checked separately.
     pub fn within_limits(&self) -> bool {
         match self {
             Command::Transact { transaction, .. } => transaction.within_limits(),
@@ -327,7 +332,7 @@ impl Command {
 }
 
 impl Transaction {
-    /// Bytes of its keys and values.
+    /// The total size of its keys and values, in bytes.
     pub fn weight(&self) -> usize {
         let compares = self.compares.iter().map(|compare| compare.key.0.len());
         compares.chain(self.ops.iter().map(Op::weight)).sum()

@@ -7,31 +7,33 @@ use crate::{limits, timing};
 /// One replica's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This replica. Not zero.
+    /// This replica's ID. Never zero.
     pub id: NodeId,
     /// The cluster it belongs to; written into every file and message.
     pub cluster: ClusterId,
-    /// A command that comes within so many milliseconds after another carries that one's commit (`timing::STREAM_MS`).
+    /// How long a commit notification may wait for the next command to carry it, in milliseconds (`timing::STREAM_MS`).
     pub stream_ms: u64,
-    /// Seeds election timeouts and the salt of log segments. Fresh for each start, fixed in the simulator.
+    /// Seeds election timeouts and the salt of log segments. New for each start, and fixed in the simulator.
     pub seed: u64,
-    /// Bytes of log after which a snapshot is written and old segments go; more when the snapshot is big.
+    /// Bytes of log after which a snapshot is written and old segments are deleted. The threshold grows with
+    /// the snapshot.
     pub snapshot_every_bytes: u64,
-    /// Bytes of a snapshot that are written and synced in one `advance`, beside what else is to be written; more where that is much.
+    /// Bytes of a snapshot to write and sync in one `advance`, in addition to the log. Steps get larger when
+    /// the log grows quickly.
     pub snapshot_step_bytes: usize,
-    /// Bytes of all objects beyond which it adds no keys while it leads.
+    /// The total size of all objects above which this replica, as leader, rejects new keys.
     pub state_bytes: u64,
-    /// Bytes of a state up to which a voter or learner that lacks it is sent it in one message. A bigger one is fed in pieces, so that no round
-    /// of a leader is long.
+    /// The largest state, in bytes, that is sent to a voter or learner in a single snapshot message. A larger
+    /// one is sent in chunks over a feed, to keep the leader's rounds short.
     pub snapshot_message_bytes: u64,
-    /// Bytes of one piece of a state that is fed.
+    /// The size of a snapshot chunk in a feed.
     pub feed_piece_bytes: usize,
-    /// Bytes of applied entries kept in memory, for followers that lag a little; more when the state is big, or
-    /// somebody is known to lack them.
+    /// Bytes of applied entries kept in memory for followers that lag a little. More are kept if the state is
+    /// large, or if a node is known to need them.
     pub trailing_bytes: u64,
-    /// Length of a log segment, zero-filled when it is made.
+    /// The size of a log segment, which is zero-filled when it is created.
     pub segment_bytes: u64,
-    /// The cluster versions that this replica can take part in: the binary's, but in tests.
+    /// The cluster versions that this replica supports: those of the binary, except in tests.
     pub supported: Supported,
 }
 

@@ -7,12 +7,12 @@ use bincode::{Decode, Encode};
 
 use crate::ids::NodeId;
 
-/// A place in the log whose hash is remembered …
+/// The interval, in log indexes, at which the state hash is recorded.
 pub const MARK_EVERY: u64 = 1_024;
-/// … and so many of them.
+/// The number of recorded hashes to keep.
 pub const MARKS_KEPT: usize = 16;
 
-/// Applied indexes with the state's hash after them.
+/// Applied indexes, each with the state hash at that index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Marks {
     /// The last applied index.
@@ -21,17 +21,17 @@ pub struct Marks {
     pub every: Vec<(u64, [u8; 32])>,
 }
 
-/// A replica that differs from most at an equal index.
+/// A replica whose hash differs from that of most replicas at the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Difference {
-    /// The odd one.
+    /// The diverged replica.
     pub node: NodeId,
     /// The first compared index at which it differs.
     pub index: u64,
 }
 
 impl Marks {
-    /// Takes the hash after an entry.
+    /// Records the state hash after an entry is applied.
     pub(crate) fn applied(&mut self, index: u64, hash: [u8; 32]) {
         self.newest = (index, hash);
         if !index.is_multiple_of(MARK_EVERY) {
@@ -49,7 +49,8 @@ impl Marks {
     }
 }
 
-/// Who differs. At each index that several have, those that are fewer are the odd ones; of equally many, all are.
+/// Finds diverged replicas. At each index that several replicas recorded, those outside the largest group of
+/// equal hashes are reported. In a tie, all are reported.
 pub fn compare(replicas: &BTreeMap<NodeId, Marks>) -> Vec<Difference> {
     let mut places: BTreeMap<u64, BTreeMap<[u8; 32], BTreeSet<NodeId>>> = BTreeMap::new();
     for (node, marks) in replicas {

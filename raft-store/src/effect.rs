@@ -6,35 +6,36 @@ use crate::ids::{Epoch, NodeId, ProposalId, ReadId, Revision};
 use crate::version::{Supported, Version};
 use crate::view::View;
 
-/// What a driver tells a replica.
+/// An input from the driver to a replica.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// `timing::TICK_MS` have passed. After a pause one tick is enough: silence is not counted while asleep.
+    /// `timing::TICK_MS` have passed. After a pause, one tick is enough: time spent paused does not count
+    /// towards an election timeout.
     Tick,
-    /// Bytes from a peer whose connection proves that it is `from`, a member of this cluster.
+    /// A message from a peer that its connection authenticates as `from`, a node of this cluster.
     Message {
         /// The authenticated sender.
         from: NodeId,
-        /// One envelope, as an `Effect::Send` gave it out.
+        /// One envelope, as produced by an `Effect::Send`.
         bytes: Vec<u8>,
     },
-    /// Put a command into the log; answered by `Effect::Answer`.
+    /// Proposes a command. The response is an `Effect::Answer`.
     Propose {
-        /// The driver's name for it.
+        /// The driver's ID for the proposal.
         id: ProposalId,
         /// The command.
         command: Command,
     },
-    /// A linearizable read; answered by `ReadReady` or `ReadFailed`.
+    /// Requests a linearizable read. The response is `ReadReady` or `ReadFailed`.
     Read {
-        /// The driver's name for it.
+        /// The driver's ID for the read.
         id: ReadId,
     },
-    /// Change the members, all at once; answered by `Effect::Answer` when the change is complete.
+    /// Changes the membership atomically. The response is an `Effect::Answer`, once the change is complete.
     ChangeMembers {
-        /// The driver's name for it.
+        /// The driver's ID for the change.
         id: ProposalId,
-        /// The changes. More than one, or one voter for another, go through a joint state.
+        /// The changes. More than one, such as replacing a voter, go through a joint configuration.
         changes: Vec<MemberChange>,
     },
     /// A message to this peer could not be delivered.
@@ -42,45 +43,47 @@ pub enum Input {
         /// The peer.
         peer: NodeId,
     },
-    /// A bulk message (a snapshot) was delivered whole, or it was not. Owed for each `Effect::Send` with `bulk`.
+    /// Reports whether a bulk message (a snapshot) was fully delivered. Required for each `Effect::Send` with `bulk`.
     SnapshotSent {
         /// The peer.
         peer: NodeId,
-        /// Whether it got all of it.
+        /// Whether the peer received the whole message.
         ok: bool,
     },
-    /// Hand leadership to a voter. Nothing happens unless this replica leads; watch `RoleChanged`.
+    /// Transfers leadership to a voter. Ignored unless this replica is the leader. `RoleChanged` shows the result.
     TransferLeadership {
         /// The voter.
         to: NodeId,
     },
-    /// The other members, as far as the driver knows them: whom an observer may ask for a feed. Each names all of them.
+    /// The other nodes that the driver knows, from which an observer may request a feed. Each input replaces
+    /// the previous list.
     Peers {
-        /// Those that answer.
+        /// The responsive nodes.
         answering: Vec<NodeId>,
-        /// Those that seem not to. They are asked last: the driver may be wrong.
+        /// The nodes that seem unresponsive. They are still tried, but last, because the driver may be wrong.
         suspected: Vec<NodeId>,
     },
-    /// How long the last `advance` took: a leader whose disk is slow hands over. Counts only if that wrote.
+    /// How long the last `advance` took, so that a leader with a slow disk can transfer leadership. Ignored
+    /// if that round wrote nothing.
     Synced {
         /// Milliseconds.
         took_ms: u64,
     },
 }
 
-/// One member's change.
+/// A membership change for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Becomes a voter. Nothing checks here that it has caught up: look at `Status::peers` first.
+    /// Makes the node a voter. This does not check that it has caught up: check `Status::peers` first.
     AddVoter(NodeId),
-    /// Becomes a learner (also a voter that shall no longer vote).
+    /// Adds the node as a learner, or demotes a voter.
     AddLearner(NodeId),
-    /// Leaves.
+    /// Removes the node.
     Remove(NodeId),
 }
 
 impl MemberChange {
-    /// Whom it is about.
+    /// The affected node.
     pub fn node(&self) -> NodeId {
         match self {
             MemberChange::AddVoter(id) | MemberChange::AddLearner(id) | MemberChange::Remove(id) => *id,
@@ -88,37 +91,38 @@ impl MemberChange {
     }
 }
 
-/// What a replica wants done, in this order.
+/// An action for the driver to perform. Effects must be performed in order.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send one envelope. It may be lost, doubled and overtaken; it must not be changed.
+    /// Send one envelope. It may be lost, duplicated or reordered, but must not be altered.
     Send {
         /// The receiver.
         to: NodeId,
         /// The envelope.
         bytes: Vec<u8>,
-        /// A snapshot: it goes over the bulk connection, and `Input::SnapshotSent` is owed.
+        /// The message is a snapshot: send it over the bulk connection, and report the result with
+        /// `Input::SnapshotSent`.
         bulk: bool,
     },
-    /// The one answer to a proposal or a membership change.
+    /// The response to a proposal or a membership change. Each gets exactly one.
     Answer {
-        /// Which.
+        /// The request's ID.
         id: ProposalId,
-        /// What came of it.
+        /// The result.
         outcome: Outcome,
     },
-    /// The newest view (that of this batch's `Applied`, else the last one) answers this read.
+    /// The read can be served from the latest view: that of this batch's `Applied`, or else the previous one.
     ReadReady {
-        /// Which.
+        /// The read's ID.
         id: ReadId,
         /// The revision of that view.
         revision: Revision,
     },
     /// The read could not be confirmed.
     ReadFailed {
-        /// Which.
+        /// The read's ID.
         id: ReadId,
-        /// Why.
+        /// Why it failed.
         reason: ReadFailure,
     },
     /// Term, role or known leader changed.
@@ -127,15 +131,16 @@ pub enum Effect {
         term: u64,
         /// This replica's role.
         role: Role,
-        /// Who leads, as far as is known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// This replica leads and its own epoch has applied: what a leader runs may start, and stops at `RoleChanged`.
+    /// This replica is the leader and its epoch has been applied. Leader-only tasks may start, and must stop
+    /// at the next `RoleChanged`.
     EpochBegan {
         /// The epoch that its commands carry.
         epoch: Epoch,
     },
-    /// The state moved on. At most once per `advance`, and last.
+    /// New entries were applied. At most one per `advance`, and always the last effect.
     Applied {
         /// The newest view.
         view: View,
@@ -150,14 +155,14 @@ pub enum ReadFailure {
     Timeout,
 }
 
-/// What a replica is in its term.
+/// A replica's role in its current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows, or waits; learners too.
+    /// Follows a leader, or waits for one. Learners have this role too.
     Follower,
-    /// Asks for votes.
+    /// Requests votes.
     Candidate,
-    /// Leads.
+    /// The leader of the current term.
     Leader,
 }
 
@@ -170,7 +175,7 @@ pub struct Status {
     pub term: u64,
     /// Its role.
     pub role: Role,
-    /// Who leads, as far as is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
     /// Commit index.
     pub commit: u64,
@@ -178,32 +183,32 @@ pub struct Status {
     pub applied: u64,
     /// Last index of the log.
     pub last_index: u64,
-    /// Its term.
+    /// The term of the last log entry.
     pub last_term: u64,
-    /// The voters (incoming ones in a joint state).
+    /// The voters (the incoming ones in a joint configuration).
     pub voters: Vec<NodeId>,
     /// The learners.
     pub learners: Vec<NodeId>,
-    /// Whether a membership change is half done.
+    /// Whether the cluster is in a joint configuration.
     pub joint: bool,
-    /// Whether everything that was applied before the last stop is applied again. Until then local reads could go
-    /// backwards: serve none.
+    /// Whether everything that was applied before the last shutdown has been applied again. Do not serve
+    /// local reads until then, because they could go back in time.
     pub caught_up: bool,
-    /// Whether this replica leads and its own epoch has applied.
+    /// Whether this replica is the leader and its epoch has been applied.
     pub established: bool,
-    /// Hashes of what it has applied, to be compared with others'.
+    /// Recent state hashes, for comparison with other replicas.
     pub marks: Marks,
-    /// The disk is full: it takes the replica's own marks and no entries.
+    /// The disk is full: the replica still persists its term, vote and commit index, but rejects client writes.
     pub disk_full: bool,
-    /// Messages refused since the start.
+    /// The number of messages rejected since startup.
     pub refused_messages: u64,
-    /// The peers' progress, while leading.
+    /// The peers' replication progress. Empty unless this replica is the leader.
     pub peers: Vec<PeerStatus>,
-    /// Who feeds this replica, if it is fed.
+    /// This replica's feed, if it has one.
     pub fed_by: Option<FedBy>,
-    /// How many it feeds.
+    /// The number of subscribers that this replica feeds.
     pub feeds: usize,
-    /// Who last fed something else than what this replica holds, and at which index they differ.
+    /// The last feeder whose data differed from this replica's, and the index of the difference.
     pub diverged: Option<(NodeId, u64)>,
 }
 
@@ -212,11 +217,11 @@ pub struct Status {
 pub struct FedBy {
     /// The feeder.
     pub feeder: NodeId,
-    /// How many feeds lie between this replica and a voter.
+    /// The number of feeds between this replica and a voter.
     pub hops: u32,
-    /// The feeder's commit index: what is missing from it here is how old this replica's state is.
+    /// The feeder's commit index. Its distance from the local applied index shows how stale this replica is.
     pub commit: u64,
-    /// Milliseconds since it said something.
+    /// Milliseconds since the feeder's last message.
     pub silent_ms: u64,
 }
 
@@ -225,15 +230,15 @@ pub struct FedBy {
 pub struct PeerStatus {
     /// The peer.
     pub id: NodeId,
-    /// The last index known to be durable there.
+    /// The last index known to be durable on the peer.
     pub matched: u64,
-    /// Whether it answered within the last election timeout.
+    /// Whether it responded within the last election timeout.
     pub recent_active: bool,
-    /// Whether it is being sent a state, or fed one because that is too big for a message.
+    /// Whether it is receiving a snapshot, either in one message or, if that is too large, over a feed.
     pub in_snapshot: bool,
 }
 
-/// The replica has stopped for good. End the process; on restart the store is read and checked anew.
+/// The replica has stopped permanently. Exit the process; the store is read and verified again on restart.
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     /// The log could not be written: nothing that depended on it was sent.
@@ -244,36 +249,36 @@ pub enum Fatal {
     Command {
         /// The entry.
         index: u64,
-        /// What is wrong.
+        /// The decoding error.
         source: crate::codec::CodecError,
     },
-    /// The leader's state is of a cluster version that this binary does not take part in.
+    /// The leader's snapshot has a cluster version that this binary does not support.
     #[error(
         "the cluster is at version {cluster}, but this binary supports {} to {}; run a binary that supports version {cluster}",
         supported.oldest, supported.newest
     )]
     ClusterVersion {
-        /// The cluster's.
+        /// The cluster's version.
         cluster: Version,
-        /// The binary's.
+        /// The versions that this binary supports.
         supported: Supported,
     },
-    /// The leader holds this replica's promise for entries that its disk does not have.
+    /// This replica acknowledged entries to the leader that are no longer on its disk.
     #[error(
         "this node acknowledged log entries up to {promised}, but its log ends at {last}: the disk was rolled back or replaced. \
          At its next start the agent tries to rejoin under a new identity. If that fails, run `skein node rm` for this node on \
          another node, run `skein node reset` here, and join again. Do not reset this node if it has the newest surviving state"
     )]
     RolledBack {
-        /// The last index here.
+        /// The last index of the local log.
         last: u64,
-        /// The index that the leader counts on.
+        /// The index that the leader relies on.
         promised: u64,
     },
-    /// raft refused a step that it must not refuse.
+    /// Raft rejected an operation that should always succeed.
     #[error("consensus failed: {0}; this is a bug: keep the data directory and report it")]
     Consensus(String),
-    /// It had failed before.
+    /// The replica has already failed.
     #[error("the replica has stopped after an earlier failure; restart the agent")]
     Stopped,
 }

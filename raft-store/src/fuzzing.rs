@@ -30,7 +30,7 @@ use crate::storage::Memory;
 use crate::view::View;
 use crate::wire::{self, Said};
 
-/// A name, bytes to begin with, and the check: whether the bytes were taken, or what is wrong.
+/// A name, the seed inputs, and the check, which returns whether the input was accepted or describes a failure.
 pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
 
 /// All decoders of this crate.
@@ -130,7 +130,8 @@ fn check_whole_batch(bytes: &[u8]) -> Result<bool, String> {
     let Some((found, chain)) = batch::decode(&header, bytes, SALT) else { return Ok(false) };
     let (again, chain_again) = found.encode(header.sequence, &header.chain_before, SALT);
     let read = batch::decode_header(&again, SALT).and_then(|header| batch::decode(&header, &again, SALT));
-    // protobuf has several encodings of one entry: the chain is over the bytes, so only ours must give the same one.
+    // Protobuf has several encodings of one entry, and the chain hashes the bytes, so only our own encoding
+    // must give the same chain.
     let is_ours = again == bytes;
     same(read == Some((found, chain_again)) && (!is_ours || chain == chain_again), "a batch")
 }
@@ -174,14 +175,14 @@ fn check_segment(bytes: &[u8]) -> Result<bool, String> {
     Ok(check_log(bytes)? | check_log(&sealed)?)
 }
 
-/// A log that opens once opens again, with the same in it.
+/// A log that opens once must open again with the same contents.
 fn check_log(bytes: &[u8]) -> Result<bool, String> {
     let mut disk = MemDisk::new();
     let name = segment::name(1);
     let failed = |error: crate::disk::DiskError| error.to_string();
     disk.create(&name, bytes.len() as u64).map_err(failed)?;
     disk.write_at(&name, 0, bytes).map_err(failed)?;
-    // What the log continues.
+    // The snapshot that the log continues.
     let state = snapfile::encode(&OWNER, &State::first(OWNER.node), 0);
     disk.create(&snapfile::name(1), 0).map_err(failed)?;
     disk.write_at(&snapfile::name(1), 0, &state).map_err(failed)?;
@@ -256,7 +257,7 @@ fn messages() -> Vec<Vec<u8>> {
     kinds.into_iter().map(|kind| envelope(&message(kind))).collect()
 }
 
-/// docs/formats/raft-store.md.
+/// Wraps a message in the envelope described in docs/formats/raft-store.md.
 fn envelope(message: &Message) -> Vec<u8> {
     [&[1][..], &OWNER.cluster.0, &message.encode_to_vec()].concat()
 }
@@ -314,7 +315,7 @@ fn check_feed(bytes: &[u8]) -> Result<bool, String> {
     same(read == Ok(Said::Feed(stream, feed)) && again.len() <= bytes.len(), "a feed's message")
 }
 
-/// A piece alone: a state comes of it if it is the first and the last, and its bytes are one.
+/// Checks a single chunk. It must yield a state if it is both the first and the last chunk, and is a valid snapshot.
 fn check_piece(piece: &Piece) -> Result<(), String> {
     let mut growing = Growing::new(OWNER.node, 1, piece.place, Default::default());
     if !piece.is_sound() || growing.offer(piece.clone()).is_some() {

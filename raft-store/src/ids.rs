@@ -4,19 +4,19 @@ use std::fmt;
 
 use bincode::{Decode, Encode};
 
-/// A replica's raft id. Never zero; the agent derives it from the member's public key.
+/// A replica's Raft ID. Never zero; the agent derives it from the node's public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct NodeId(pub u64);
 
-/// Names one cluster for ever. A replica refuses files and messages of another cluster.
+/// A cluster's permanent ID. A replica rejects files and messages from another cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// The store's one global revision: counts the transactions that changed something. Zero is "nothing yet".
+/// The store's global revision, which counts the transactions that changed something. Zero before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Revision(pub u64);
 
-/// The raft term of the leader whose `Command::Epoch` applied last. Zero before the first.
+/// The Raft term of the last applied `Command::Epoch`. Zero before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Epoch(pub u64);
 
@@ -24,15 +24,15 @@ pub struct Epoch(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Millis(pub u64);
 
-/// One boot of one agent: requests are known by (session, sequence).
+/// Identifies one run of one agent. A request is identified by its session and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct SessionId(pub u64);
 
-/// The driver's name for a proposal, given back in its answer. Unique while it is open.
+/// The driver's ID for a proposal, returned in the response. Unique among pending proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// The driver's name for a linearizable read, given back in its answer. Unique while it is open.
+/// The driver's ID for a linearizable read, returned in the response. Unique among pending reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 

@@ -2,69 +2,71 @@
 //! message can consume. Applying commands depends on the first group, so changing one requires a new cluster
 //! version.
 
-/// Answers kept for each session.
+/// The number of results kept for each session.
 pub const SESSION_WINDOW: usize = 256;
-/// Most changes in the history window.
+/// The maximum number of changes in the history window.
 pub const HISTORY_CHANGES: usize = 100_000;
-/// Most bytes in the history window.
+/// The maximum size of the history window.
 pub const HISTORY_BYTES: u64 = 64 << 20;
 
-/// Longest key.
+/// The maximum size of a key.
 pub const KEY_BYTES: usize = 4 << 10;
-/// Longest value.
+/// The maximum size of a value.
 pub const VALUE_BYTES: usize = 2 << 20;
-/// Most compares plus operations of one transaction.
+/// The maximum number of compares plus operations in one transaction.
 pub const TRANSACTION_PARTS: usize = 4_096;
-/// Longest encoded command, and so the longest log entry.
+/// The maximum size of an encoded command, and therefore of a log entry.
 pub const COMMAND_BYTES: usize = 4 << 20;
-/// Memory that decoding one command may claim: its bytes and the room of its parts.
+/// The memory that decoding one command may allocate: its bytes plus the overhead of its parts.
 pub const COMMAND_CLAIM: usize = 2 * COMMAND_BYTES;
-/// Bytes of proposals that may wait for their commit.
+/// The maximum total size of uncommitted proposals.
 pub const UNCOMMITTED_BYTES: u64 = 32 << 20;
 /// Bytes of entries in one append message.
 pub const APPEND_BYTES: u64 = 1 << 20;
-/// Append messages on their way to one follower.
+/// The maximum number of appends in flight to one follower.
 pub const INFLIGHT_APPENDS: usize = 128;
 /// Bytes of committed entries handed to apply in one round.
 pub const APPLY_BYTES: u64 = 1 << 20;
-/// Longest message.
+/// The maximum size of a message.
 pub const MESSAGE_BYTES: usize = 48 << 20;
-/// Longest snapshot, on disk and in pieces on the wire.
+/// The maximum size of a snapshot, on disk or sent in chunks.
 pub const SNAPSHOT_BYTES: u64 = 2 << 30;
-/// Bytes of all objects, as a snapshot counts them at most, beyond which no keys are added: what else a snapshot holds has to fit in, too.
+/// The total size of all objects, as an upper bound on their size in a snapshot, above which no keys are
+/// added. It leaves space for the rest of a snapshot.
 pub const STATE_BYTES: u64 = 3 << 29;
-/// Bytes of keys that one look lets expire, with the numbers beside them.
+/// The maximum size of the keys and their revisions in one `Expire` command.
 pub const EXPIRED_AT_ONCE: usize = 256 << 10;
-/// Bytes of their values. They go at one revision, and the history keeps it whole or not at all.
+/// The maximum size of the values that one `Expire` command deletes. They share one revision, which the
+/// history keeps entirely or not at all.
 pub const EXPIRED_VALUES: usize = 8 << 20;
-/// Read rounds of peers that a leader holds at once.
+/// The maximum number of read index requests that a leader holds at once.
 pub const PENDING_READS: usize = 4_096;
 
-/// Members that one feeds at most (who votes or learns is fed beside all of these), …
+/// The subscriber limit of an observer. Subscribers that are voters or learners do not count towards these limits.
 pub const FEEDS: usize = 64;
-/// … one that votes, whose own work writes wait for, …
+/// The subscriber limit of a voter. It is low because writes wait for a voter's own work.
 pub const VOTER_FEEDS: usize = 1;
-/// … the leader, which is asked only when nobody else can and is left as soon as somebody can, …
+/// The subscriber limit of the leader, which is used only while no other feeder is available.
 pub const LEADER_FEEDS: usize = 2;
-/// … and one that votes alone.
+/// The subscriber limit of a sole voter.
 pub const LONE_VOTER_FEEDS: usize = 4;
-/// An observer with so many feeds between itself and a voter looks for a nearer feeder, and feeds nobody.
+/// An observer this many feeds away from a voter looks for a closer feeder, and accepts no subscribers.
 pub const FEED_HOPS: u32 = 4;
-/// Bytes on their way to one that is fed.
+/// The maximum bytes in flight to one subscriber.
 pub const FEED_CREDIT_BYTES: u64 = 4 << 20;
 /// Bytes of entries in one batch of a feed.
 pub const FEED_BATCH_BYTES: u64 = 1 << 20;
-/// Whole states on their way to those that are fed, at once, …
+/// The maximum number of concurrent snapshot transfers from one feeder.
 pub const FEED_STATES: usize = 2;
-/// … so many pieces of each: what raft says to the same machine waits behind them.
+/// The maximum number of chunks in flight per transfer. Raft messages to the same node queue behind them.
 pub const FEED_PIECES: usize = 4;
-/// Longest piece that is taken.
+/// The largest snapshot chunk that is accepted.
 pub const FEED_PIECE_BYTES: usize = 1 << 20;
-/// Bytes of applied entries that are kept in memory at most for who lacks them: voters and learners that lag, and those that are fed.
+/// The maximum bytes of applied entries kept in memory for lagging voters, learners and subscribers.
 pub const LOG_KEPT_BYTES: u64 = 128 << 20;
-/// Refusals after which somebody who wants a feed waits before others are asked.
+/// The number of rejections after which a node pauses before it tries more feeders.
 pub const FEED_REFUSALS: u64 = 8;
-/// Entries that one may lack and still be named as a feeder.
+/// How many entries a subscriber may be behind and still be suggested as a feeder.
 pub const FEED_LACKS: u64 = 4_096;
-/// Names that are believed of who refuses a feed.
+/// The maximum number of suggested feeders that are taken from a rejection.
 pub const FEED_HINTS: usize = 16;

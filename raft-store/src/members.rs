@@ -6,18 +6,18 @@ use raft::eraftpb::ConfState;
 
 use crate::ids::NodeId;
 
-/// Who votes and who learns. In a joint state both voter sets must agree.
+/// The voters and learners. A joint configuration needs a quorum of both voter sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Members {
-    /// The voters, in ascending order; in a joint state the incoming ones.
+    /// The voters, in ascending order. In a joint configuration, the incoming ones.
     pub voters: Vec<NodeId>,
     /// The learners, in ascending order.
     pub learners: Vec<NodeId>,
-    /// Not empty in a joint state: the voters that are being replaced.
+    /// The outgoing voters. Empty except in a joint configuration.
     pub voters_outgoing: Vec<NodeId>,
-    /// Outgoing voters that become learners when the joint state is left.
+    /// Outgoing voters that become learners when the joint configuration ends.
     pub learners_next: Vec<NodeId>,
-    /// raft leaves the joint state by itself. We always ask for it ourselves, so this stays false.
+    /// Whether Raft leaves the joint configuration automatically. Always false, because we end it explicitly.
     pub auto_leave: bool,
 }
 
@@ -27,7 +27,7 @@ impl Members {
         Members { voters: vec![id], ..Members::default() }
     }
 
-    /// Whether a membership change is half done.
+    /// Whether this is a joint configuration.
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
@@ -37,18 +37,18 @@ impl Members {
         self.voters.contains(&id) || self.voters_outgoing.contains(&id)
     }
 
-    /// Whether `id` votes or learns.
+    /// Whether `id` is a voter or learner.
     pub fn contains(&self, id: NodeId) -> bool {
         self.is_voter(id) || self.learners.contains(&id) || self.learners_next.contains(&id)
     }
 
-    /// No voter and no learner: a replica that waits to be told.
+    /// Whether there are no voters or learners, as on a joining replica that has not received the state yet.
     pub fn is_empty(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty()
     }
 
-    /// Whether raft takes this set without panicking: voters exist, nobody is named twice or zero, nothing joint
-    /// outside a joint state.
+    /// Whether Raft accepts this membership without panicking: there are voters, no ID is zero or listed
+    /// twice, and the joint fields are set only in a joint configuration.
     pub(crate) fn is_sound(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
         let distinct = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));
@@ -62,7 +62,7 @@ impl Members {
         !self.voters.is_empty() && distinct && no_zero && learners_apart && next_outgoing && joint_only
     }
 
-    /// Reads raft's form. Duplicates stay, so that `is_sound` sees them.
+    /// Converts from Raft's `ConfState`. Duplicates are kept, so that `is_sound` detects them.
     pub(crate) fn from_raft(conf: &ConfState) -> Members {
         Members {
             voters: sorted(&conf.voters),
@@ -73,7 +73,7 @@ impl Members {
         }
     }
 
-    /// raft's form.
+    /// Converts to Raft's `ConfState`.
     pub(crate) fn to_raft(&self) -> ConfState {
         let raw = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
         ConfState {

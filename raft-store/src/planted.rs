@@ -5,10 +5,10 @@
 
 use std::cell::Cell;
 
-/// One mistake each, of the kind that real stores have made.
+/// A single bug, of a kind that real stores have had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A vote leaves before it is durable.
+    /// A vote is sent before it is durable.
     VoteBeforeSync,
     /// A follower acknowledges entries before they are durable.
     AppendAckBeforeSync,
@@ -18,65 +18,65 @@ pub enum Bug {
     BatchNotSynced,
     /// A batch counts as durable though its sync failed.
     SyncErrorIgnored,
-    /// A start takes what it can read for durable.
+    /// Startup assumes that everything it can read is durable.
     ReadCountsAsDurable,
     /// A new segment's name is not made durable.
     SegmentNameNotSynced,
     /// A snapshot is renamed into place before its bytes are durable.
     SnapshotNotSynced,
-    /// The log that a snapshot covers goes before the snapshot is there.
+    /// Log segments are deleted before the snapshot that covers them exists.
     SegmentsDroppedEarly,
-    /// A damaged batch is taken for a torn one, with all that follows it.
+    /// A corrupted batch is treated as a torn write, and discarded with everything after it.
     DamageTakenForTear,
     /// A leader's proof that this disk was rolled back is ignored.
     RollbackUnnoticed,
-    /// The commit mark is not written before members are applied.
+    /// The commit index is not persisted before a membership change is applied.
     CommitForgotten,
     /// An empty membership entry is skipped like any empty entry.
     EmptyMembersSkipped,
-    /// Nobody ends a joint state that an earlier leader began.
+    /// A joint configuration is never ended, even one that an earlier leader started.
     JointNeverLeft,
-    /// A change of members is taken while another one is not committed.
+    /// A membership change is accepted while another one is uncommitted.
     SecondChange,
-    /// The autopilot lets deaths take three voters down to one.
+    /// The autopilot lets failures shrink three voters to one.
     SingleVoterShrink,
-    /// A leader may take itself out, and goes on.
+    /// A leader can remove itself and remain the leader.
     LeaderLeaves,
     /// Entries that a new leader replaced stay in memory.
     ReplacedTailKept,
     /// A repeated request is applied again.
     AppliedTwice,
-    /// A session forgets an answer too early and takes the repetition for a new request.
+    /// A session drops a result too early, and treats the retry as a new request.
     AnswerForgotten,
-    /// The epoch of a command is not looked at.
+    /// A command's epoch is not checked.
     EpochUnchecked,
     /// Compares always hold.
     ComparesHold,
-    /// Each write of a transaction makes a revision of its own.
+    /// Each write of a transaction gets its own revision.
     TransactionSplit,
-    /// A transaction without effect makes a revision all the same, on some replicas.
+    /// The leader sometimes increments its revision without a change, so replicas differ.
     RevisionByRole,
     /// The history is shortened by each replica's own clock.
     HistoryByLocalClock,
-    /// A delete makes no change in the history.
+    /// A delete is not recorded in the history.
     DeleteNotWatched,
-    /// A key that comes again has the create revision that it had before it was deleted.
+    /// A recreated key keeps the create revision from before its deletion.
     CreateRevisionKept,
-    /// A key goes though it was written again after its removal was proposed.
+    /// A key expires even though it was rewritten after its expiry was proposed.
     ExpireUnchecked,
-    /// A key that is written again goes when its first time is over.
+    /// Rewriting a key does not restart its TTL.
     TimeNotCountedAnew,
-    /// A new leader counts only what is written under it.
+    /// A new leader tracks only the TTLs of keys written during its own term.
     OldTimesUncounted,
-    /// A session goes on after it was closed.
+    /// A session stays open after it is closed.
     ClosedSessionLives,
     /// A read's context is used again for the next attempt.
     ReadContextReused,
-    /// A leader answers reads by itself, without asking anybody.
+    /// A leader serves reads without confirming its leadership with a quorum.
     ReadByLease,
-    /// A read is answered before what it must see has applied.
+    /// A read is served before its read index has been applied.
     ReadBeforeApply,
-    /// Local reads are served before the old place is reached again after a restart.
+    /// After a restart, local reads are served before the previous applied index is reached.
     ServedBeforeCaughtUp,
     /// A snapshot carries no sessions.
     SnapshotWithoutSessions,
@@ -84,32 +84,32 @@ pub enum Bug {
     SnapshotWithoutTimes,
     /// A snapshot carries no history.
     SnapshotWithoutHistory,
-    /// The members of before stay after a snapshot is installed.
+    /// The old membership is kept after a snapshot is installed.
     SnapshotKeepsMembers,
-    /// The bytes of an older state are sent as the snapshot of the newest, or fed as it.
+    /// A snapshot for the newest index, in one message or over a feed, contains data from an older state.
     SnapshotFromOldBytes,
-    /// Nobody tells raft what became of a snapshot.
+    /// The result of a snapshot transfer is never reported to Raft.
     SnapshotNeverReported,
-    /// An answer goes to whoever proposed at that index, in whatever term.
+    /// Results are matched to proposals by index only, ignoring the term.
     AnswerByIndex,
-    /// What was lost with the leadership is answered as done.
+    /// Proposals that were pending when leadership was lost are reported as successful.
     LostAnsweredAsDone,
-    /// Proposals are taken from anybody who sends a message.
+    /// Proposals are accepted from any peer that sends a message.
     ForeignProposals,
-    /// A feeder feeds what it holds, committed or not.
+    /// A feeder sends uncommitted entries.
     StaleFeedUncommitted,
-    /// A fed batch is put behind what is here, though it does not follow on it.
+    /// A feed batch is appended even though it leaves a gap in the log.
     StaleFeedWithGap,
-    /// Nobody compares what came of a fed entry with what its feeder got.
+    /// State hashes are not compared with the feeder's.
     FeedsNotCompared,
-    /// A leader that nobody answers goes on leading.
+    /// A leader that has lost contact with a quorum does not step down.
     NoCheckQuorum,
-    /// Who heard no leader campaigns without asking whether it could win.
+    /// A node starts an election without a pre-vote.
     NoPreVote,
 }
 
 impl Bug {
-    /// All of them.
+    /// All bugs.
     pub const ALL: [Bug; 49] = [
         Bug::VoteBeforeSync,
         Bug::AppendAckBeforeSync,
@@ -167,7 +167,7 @@ thread_local! {
     static IN: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// Puts a bug into every replica of this thread, or takes it out again.
+/// Enables a bug for every replica on this thread. `None` disables it.
 pub fn plant(bug: Option<Bug>) {
     IN.set(bug);
 }

@@ -33,12 +33,12 @@ pub(crate) struct State {
     pub(crate) objects: Objects,
     pub(crate) history: History,
     pub(crate) sessions: OrdMap<SessionId, Session>,
-    /// Keys that do not stay, and for how many seconds each does.
+    /// The keys that expire, with their TTLs in seconds.
     pub(crate) ttls: OrdMap<Key, u32>,
     pub(crate) members: Arc<Members>,
-    /// What the cluster may use.
+    /// The cluster version, which determines the features that may be used.
     pub(crate) version: Version,
-    /// Over `objects`.
+    /// The checksum of `objects`.
     pub(crate) content: Content,
     pub(crate) revision: Revision,
     pub(crate) epoch: Epoch,
@@ -55,12 +55,12 @@ impl State {
         State { members, version, applied_index: 1, applied_term: 1, ..State::default() }
     }
 
-    /// About what it takes in a snapshot.
+    /// The approximate size of the state in a snapshot.
     pub(crate) fn bytes(&self) -> u64 {
         self.objects.bytes() + self.history.bytes() + self.sessions.len() as u64 * sessions::RECORD_BYTES
     }
 
-    /// What a key holds.
+    /// The entry for a key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Entry> {
         self.objects.get(key)
     }
@@ -70,7 +70,7 @@ impl State {
         self.members = Arc::new(members);
     }
 
-    /// Marks the entry (index, term) as applied and folds it and what came of it into the hash.
+    /// Marks an entry as applied, and adds it and the resulting state to the running hash.
     pub(crate) fn mark_applied(&mut self, index: u64, term: u64, data: &[u8]) {
         self.applied_index = index;
         self.applied_term = term;

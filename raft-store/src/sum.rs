@@ -3,10 +3,10 @@
 
 use twox_hash::XxHash3_128;
 
-/// A sum's bytes; the last 16 are zeros.
+/// A checksum. The last 16 bytes are zero.
 pub(crate) type Bytes = [u8; 32];
 
-/// XXH3-128 of a few marks of fixed meaning, of which it may use the vector, and the XXH3-128 of a body of any length.
+/// The XXH3-128 of `marks`, a few fixed fields, followed by the XXH3-128 of `body`. `marks` is reused as the buffer.
 pub(crate) fn over(mut marks: Vec<u8>, body: &[u8]) -> Bytes {
     marks.extend_from_slice(&XxHash3_128::oneshot(body).to_le_bytes());
     let mut bytes = [0; 32];

@@ -3,107 +3,110 @@
 //!
 //! `Replica::set_timeout_factor` multiplies the timeouts of elections, reads and silent feeders.
 
-/// Length of one tick. The driver gives one `Input::Tick` each time this has passed.
+/// The length of one tick. The driver sends an `Input::Tick` at this interval.
 pub const TICK_MS: u64 = 25;
 /// A leader sends heartbeats this often.
 pub const HEARTBEAT_MS: u64 = 175;
-/// A follower that heard nothing campaigns after a random time from this …
+/// The minimum of the random election timeout.
 pub const ELECTION_MIN_MS: u64 = 500;
-/// … to this (exclusive).
+/// The maximum of the random election timeout (exclusive).
 pub const ELECTION_MAX_MS: u64 = 900;
-/// Followers are told of a command's commit by the entries of the next one, if that comes within this.
+/// If the next command arrives within this time, its append carries the previous command's commit index.
 pub const STREAM_MS: u64 = 3;
 /// The shortest time after which an unanswered read request is repeated under a new context.
 pub const READ_RETRY_MS: u64 = 150;
 /// A linearizable read that could not be confirmed fails after this.
 pub const READ_DEADLINE_MS: u64 = 3_000;
-/// A snapshot that was sent and never reported on counts as failed after this.
+/// A snapshot transfer whose result is never reported counts as failed after this.
 pub const SNAPSHOT_REPORT_MS: u64 = 150_000;
-/// Changes older than this leave the history window …
+/// How long changes stay in the history window.
 pub const HISTORY_MS: u64 = 300_000;
-/// … in steps of this.
+/// The interval at which the history is compacted by age.
 pub const HISTORY_SAMPLE_MS: u64 = 30_000;
 
 /// A voter that has been confirmed dead for this long is replaced.
 pub const REPLACE_VOTER_MS: u64 = 3_000;
-/// How long a voter may acknowledge nothing, though it lives, before another takes its place.
+/// A voter that is alive but acknowledges nothing for this long is replaced.
 pub const MUTE_VOTER_MS: u64 = 15_000;
-/// Who holds what the log held this long ago has caught up.
+/// A node has caught up if it has all entries that the leader had this long ago.
 pub const CAUGHT_UP_MS: u64 = 200;
 
-/// A leader looks this often for keys whose time to live is over.
+/// How often a leader checks for expired keys.
 pub const EXPIRY_LOOK_MS: u64 = 1_000;
-/// A replica looks this often whether its full disk has room again, and whether its disk lets it lead.
+/// How often a replica checks whether its full disk has space again, and whether its disk is fit for a leader.
 pub const SLOW_DISK_LOOK_MS: u64 = 1_000;
-/// A sync that takes longer is slow …
+/// A sync that takes at least this long is slow.
 pub const SLOW_SYNC_MS: u64 = 150;
-/// … and so many in a row are too slow for a leader,
+/// A leader transfers leadership after this many slow syncs in a row.
 pub const SLOW_SYNCS: u32 = 8;
-/// as is one that takes so long.
+/// A leader transfers leadership after a single sync that takes this long.
 pub const STALLED_SYNC_MS: u64 = 1_000;
-/// A leader that handed over because of its disk, and was elected again, bears it this long.
+/// After transferring leadership because of its disk, a re-elected leader waits this long before it does so again.
 pub const HAND_OVER_REST_MS: u64 = 30_000;
-/// Entries are kept for a voter or learner that answered so long ago: it lags, or starts again.
+/// Entries are kept for a voter or learner that responded within this time, because it may be lagging or restarting.
 pub const LAGGARD_MS: u64 = 10_000;
 
-/// A feeder with nothing to feed says so this often.
+/// How often an idle feeder sends a heartbeat.
 pub const FEED_BEAT_MS: u64 = 150;
-/// A feeder that has just fed gathers for so long what is applied meanwhile.
+/// After sending entries, a feeder batches newly applied ones for this long.
 pub const FEED_GATHER_MS: u64 = 80;
-/// Who is fed says this often what is durable; at once only after many bytes. A feeder at rest speaks more often, so none waits for long.
+/// How often a subscriber acknowledges its durable index; sooner only after many bytes. An idle feeder's
+/// heartbeats are more frequent, so no acknowledgement waits long.
 pub const FEED_ACK_MS: u64 = 200;
-/// A feeder that is suspected and says nothing for so long is left for another, as is raft's leader by one that has never voted.
+/// The timeout for a feeder that is suspected or has not responded yet. A voter or learner also keeps its
+/// feed while the Raft leader has been silent for this long.
 pub const FEED_SILENCE_MS: u64 = 600;
-/// One that has fed, and answers gossip, has so long: its machine is busy, and whoever left it would come to hang on a voter.
+/// The timeout for a feeder that has sent data and responds to gossip. It is probably only busy, and
+/// subscribers that left it would end up on a voter.
 pub const FEED_MUTE_MS: u64 = 1_500;
-/// Who said nothing is asked after all others for so long.
+/// How long an unresponsive feeder is tried only after all others.
 pub const FEED_SILENT_MS: u64 = 10_000;
-/// A feeder that hears of no leader for so long is left.
+/// A subscriber leaves a feeder that has known no leader for this long.
 pub const FEED_LEADERLESS_MS: u64 = 2_000;
-/// Who votes or learns asks for a feed after its leader was silent for so long.
+/// A voter or learner requests a feed after its leader has been silent for this long.
 pub const FEED_PATIENCE_MS: u64 = 2_000;
-/// Who votes or learns, and is told by its leader that it lacks more than the log holds, wants a feed for so long after that. (The leader says
-/// so at each answer to a heartbeat.)
+/// How long a voter or learner wants a feed after the leader's notice that it needs a snapshot. The leader
+/// repeats the notice on every heartbeat response.
 pub const FEED_LACKS_MS: u64 = 2_000;
-/// Who has not come for so long to what its feeder had feeds nobody until it has.
+/// A node that has not caught up with its feeder for this long accepts no subscribers until it does.
 pub const FEED_LAG_MS: u64 = 10_000;
-/// Who lacks much of what its feeder has for so long gives its place to somebody who asks for one.
+/// A subscriber that has been far behind for this long can be evicted in favour of a new one.
 pub const FEED_HELD_MS: u64 = 30_000;
-/// Who was behind is asked again after this,
+/// The delay before retrying a feeder that was behind.
 pub const FEED_RETRY_MS: u64 = 250;
-/// who was full or silent after this,
+/// The delay before retrying a feeder that had no free slot or was unresponsive.
 pub const FEED_REST_MS: u64 = 1_000;
-/// who has another state, or cannot serve, after this.
+/// The delay before retrying a feeder that has diverged or cannot serve this node.
 pub const FEED_SHUN_MS: u64 = 60_000;
-/// Whoever is fed by the leader, far from the voters, or by another voter than most, asks a better one after this; the wait doubles while that is in vain, up to
-/// `FEED_SHUN_MS`.
+/// A subscriber tries a better feeder after this long if its own is the leader, is far from the voters, or is
+/// not the preferred voter. The delay doubles after each failed attempt, up to `FEED_SHUN_MS`.
 pub const FEED_SETTLED_MS: u64 = 5_000;
-/// Who is fed and says nothing for so long is forgotten.
+/// A feeder drops a subscriber that has been silent for this long.
 pub const FEED_LOST_MS: u64 = 3_000;
-/// A feeder that hears of no leader for so long ends its feeds.
+/// A feeder that has had no contact with a leader for this long ends its feeds.
 pub const FEED_STALE_MS: u64 = 1_000;
-/// What did not fit is sent again after this, then after twice as long, …
+/// The initial delay before resending entries that a subscriber rejected. It doubles each time.
 pub const FEED_AGAIN_MS: u64 = 100;
-/// … but at least this often.
+/// The maximum retransmission delay.
 pub const FEED_AGAIN_MOST_MS: u64 = 3_200;
-/// The pieces of a state that are under way are sent again when none was taken for so long.
+/// Snapshot chunks in flight are resent if none is acknowledged for this long.
 pub const FEED_PIECE_AGAIN_MS: u64 = 1_000;
-/// A state all of which was taken is installed within this, or begun anew,
+/// A fully received snapshot must be installed within this time, or the transfer restarts.
 pub const FEED_INSTALL_MS: u64 = 5_000;
-/// as is one of which nothing more is taken for so long, …
+/// A snapshot transfer restarts if it makes no progress for this long.
 pub const FEED_STUCK_MS: u64 = 15_000;
-/// … and one that a full disk had no room for, after this.
+/// The delay before retrying a snapshot that did not fit on the subscriber's disk.
 pub const FEED_ROOM_MS: u64 = 5_000;
-/// A learner that has not caught up after this is not to vote after all …
+/// How long a learner has to catch up before its promotion is abandoned.
 pub const PROMOTION_MS: u64 = 5_000;
-/// … (if it is being sent a state, after this) …
+/// Replaces `PROMOTION_MS` for a learner that is receiving a snapshot.
 pub const PROMOTION_BY_SNAPSHOT_MS: u64 = 30_000;
-/// … and is not tried again for so long.
+/// How long a learner that failed to catch up is not tried again.
 pub const PROMOTION_REST_MS: u64 = 60_000;
 
 /// Ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = (HEARTBEAT_MS / TICK_MS) as usize;
-/// The least ticks of silence before a follower campaigns; also the check-quorum interval.
+/// The minimum election timeout in ticks. Also the check-quorum interval.
 pub const ELECTION_MIN_TICKS: usize = (ELECTION_MIN_MS / TICK_MS) as usize;
-/// The ticks of silence after which it certainly campaigns (exclusive).
+/// The maximum election timeout in ticks (exclusive).
 pub const ELECTION_MAX_TICKS: usize = (ELECTION_MAX_MS / TICK_MS) as usize;

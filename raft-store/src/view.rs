@@ -10,7 +10,7 @@ pub use crate::state::history::Compacted;
 use crate::state::{Change, Entry, State};
 use crate::version::Version;
 
-/// A picture of the store. Cloning copies a pointer; it may be read from any thread for as long as one likes.
+/// An immutable view of the store. Cloning copies a pointer. It can be read from any thread and kept indefinitely.
 #[derive(Clone)]
 pub struct View(Arc<State>);
 
@@ -34,7 +34,7 @@ impl View {
         self.0.revision
     }
 
-    /// What `key` holds.
+    /// The entry for `key`.
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
         self.0.get(key)
     }
@@ -44,7 +44,7 @@ impl View {
         self.0.objects.len()
     }
 
-    /// What all objects take in a snapshot at most. They may take `limits::STATE_BYTES`.
+    /// An upper bound on the size of all objects in a snapshot. The limit is `limits::STATE_BYTES`.
     pub fn bytes(&self) -> u64 {
         self.0.objects.bytes()
     }
@@ -70,7 +70,8 @@ impl View {
         self.0.objects.from(start).take_while(move |entry| entry.key().starts_with(prefix))
     }
 
-    /// What `prefix` gave at an earlier revision, which the history must reach. Takes time with the number of changes since.
+    /// Like `prefix`, but at an earlier revision, which must be within the history. The cost grows with the
+    /// number of changes since then.
     pub fn prefix_at<'a>(
         &'a self,
         prefix: &'a [u8],
@@ -94,8 +95,8 @@ impl View {
         }))
     }
 
-    /// All changes of revisions after `after`, in order; begins in logarithmic time. None for the present and the
-    /// future. `Compacted` if the history does not reach back so far.
+    /// All changes after revision `after`, in order. Finding the first takes logarithmic time. Empty for the
+    /// current or a future revision, and `Compacted` if the history does not reach back that far.
     pub fn changes(&self, after: Revision) -> Result<impl Iterator<Item = &Change>, Compacted> {
         self.0.history.after(after)
     }
@@ -115,7 +116,7 @@ impl View {
         self.0.epoch
     }
 
-    /// What the cluster may use.
+    /// The cluster version, which determines the features that may be used.
     pub fn version(&self) -> Version {
         self.0.version
     }

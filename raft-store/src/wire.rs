@@ -16,32 +16,33 @@ const RAFT: u8 = 1;
 const FEED: u8 = 2;
 const HEADER_BYTES: usize = 1 + 16;
 const STREAM_BYTES: usize = 8;
-/// Room for a message's numbers, and for those of each entry: more than most take, so that its vector need not grow.
+/// The capacity reserved for a message's numeric fields, and below for each entry's. Both are generous, so
+/// that the buffer rarely has to grow.
 const NUMBERS_BYTES: usize = 64;
 const ENTRY_BYTES: usize = 32;
 
-/// What is in an envelope.
+/// The contents of an envelope.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Said {
-    /// A message for raft.
+    /// A Raft message.
     Raft(Message),
-    /// A feed's, under its stream.
+    /// A stream ID and a feed message.
     Feed(u64, Feed),
 }
 
-/// An envelope that is not taken.
+/// Why an envelope was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// Shorter than its header, or the message is not one.
+    /// The envelope is shorter than its header, or its message cannot be decoded.
     #[error("cannot decode the message")]
     Malformed,
-    /// Another version.
+    /// The envelope's version is unsupported.
     #[error("the message has unsupported version {0}")]
     Version(u8),
-    /// Another cluster.
+    /// The envelope is from another cluster.
     #[error("the message belongs to cluster {0}")]
     OtherCluster(ClusterId),
-    /// Longer than a message may be.
+    /// The message exceeds the size limit.
     #[error("the message is too long")]
     TooLong,
 }
@@ -54,7 +55,7 @@ pub(crate) fn send(cluster: &ClusterId, cleared: Cleared) -> Effect {
     Effect::Send { to: NodeId(message.to), bytes, bulk }
 }
 
-/// A message in its envelope. Not for others: what raft says leaves as `Cleared` only.
+/// Wraps a message in an envelope. This is private so that Raft messages can only be sent as `Cleared`.
 fn envelope(cluster: &ClusterId, message: &Message) -> Vec<u8> {
     let entries: usize = message.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
     let snapshot = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len());
@@ -83,7 +84,7 @@ fn begin(version: u8, cluster: &ClusterId, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// What is in an envelope.
+/// Decodes an envelope.
 pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Said, WireError> {
     if bytes.len() > limits::MESSAGE_BYTES {
         return Err(WireError::TooLong);

@@ -3,7 +3,8 @@
 use super::*;
 use crate::effect::{PeerStatus, Role};
 
-/// Machines 1 to n; voters first, the rest observe; everything acknowledged and held. Who learns catches up at once, but for the slow.
+/// Nodes 1 to n: voters first, then observers. All nodes are responsive and up to date. Learners catch up
+/// immediately, except those in `slow`.
 struct Bed {
     slow: Vec<u64>,
     members: Vec<Candidate>,
@@ -64,7 +65,7 @@ impl Bed {
             .for_each(|peer| peer.recent_active = false);
     }
 
-    /// These learn already.
+    /// Makes these nodes learners.
     fn learn(mut self, ids: &[u64]) -> Bed {
         ids.iter().for_each(|id| self.take(&[learn(*id)]));
         self
@@ -78,7 +79,7 @@ impl Bed {
         self.autopilot.next(Millis(self.now), &self.members, self.pinned, &self.status)
     }
 
-    /// Looks every 250 ms for so long, and answers the first step.
+    /// Runs the autopilot every 250 ms for this long, and returns its first step.
     fn within(&mut self, milliseconds: u64) -> Next {
         let end = self.now + milliseconds;
         while self.now <= end {
@@ -91,7 +92,7 @@ impl Bed {
         Next::Nothing
     }
 
-    /// Takes steps until none is left; answers the voters.
+    /// Applies steps until none is left, and returns the voters.
     fn settle(&mut self) -> Vec<u64> {
         for _ in 0..50 {
             match self.within(4_000) {
@@ -389,7 +390,7 @@ fn what_is_settled_stays_settled_whoever_leads() {
 fn a_voter_that_lives_and_acknowledges_nothing_is_replaced_and_one_look_says_nothing() {
     let mut bed = Bed::of(4, 3);
     for _ in 0..100 {
-        // As raft clears the mark, and an answer sets it.
+        // The flag alternates, because Raft clears it and each response sets it.
         bed.peer(3).recent_active ^= true;
         assert_eq!(bed.look(), Next::Nothing);
         bed.now += 250;

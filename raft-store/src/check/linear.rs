@@ -4,12 +4,12 @@
 
 use std::collections::HashSet;
 
-/// What was asked and answered. Values are unique; 0 is "no entry".
+/// An operation and its result. Values are unique; 0 means "no entry".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
     Write(u64),
     Read(u64),
-    /// Compare-and-set of the first to the second, and whether it took effect.
+    /// Compare-and-set: the expected value, the new value, and whether it took effect.
     Swap(u64, u64, bool),
 }
 
@@ -17,11 +17,11 @@ pub enum Act {
 pub struct Operation {
     pub act: Act,
     pub called: u64,
-    /// `u64::MAX` where the outcome never became known.
+    /// The time of the response, or `u64::MAX` if the outcome is unknown.
     pub returned: u64,
 }
 
-/// The register's value after the act, `None` if it could not have been answered so.
+/// The register's value after the operation, or `None` if the operation's result is impossible for this value.
 fn step(value: u64, act: Act) -> Option<u64> {
     match act {
         Act::Write(new) => Some(new),
@@ -31,7 +31,7 @@ fn step(value: u64, act: Act) -> Option<u64> {
     }
 }
 
-/// The search took too many steps: the history is neither shown to be right nor wrong.
+/// The search exceeded its step limit, so the history may or may not be linearizable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Undecided;
 
@@ -40,10 +40,10 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
     within(operations, usize::MAX) == Ok(true)
 }
 
-/// The same, giving up after so many steps.
+/// Like `is_linearizable`, but gives up after `steps` steps.
 pub fn within(operations: &[Operation], steps: usize) -> Result<bool, Undecided> {
     let mut order: Vec<Operation> = operations.to_vec();
-    // What may never have happened stands last: it is tried when nothing else fits.
+    // Operations with an unknown outcome go last, so they are tried only when nothing else fits.
     order.sort_by_key(|operation| (operation.returned == u64::MAX, operation.called, operation.returned));
     let known = order.iter().filter(|operation| operation.returned != u64::MAX).count();
     let done = vec![false; order.len()];
@@ -52,7 +52,7 @@ pub fn within(operations: &[Operation], steps: usize) -> Result<bool, Undecided>
 
 struct Search {
     operations: Vec<Operation>,
-    /// So many have returned; they stand first.
+    /// The number of operations that returned. They come first in `operations`.
     known: usize,
     steps: usize,
     done: Vec<bool>,
@@ -60,9 +60,10 @@ struct Search {
 }
 
 impl Search {
-    /// Depth first without recursion: histories are thousands of operations long.
+    /// Depth-first search, without recursion because histories are thousands of operations long.
     fn explore(&mut self) -> Result<bool, Undecided> {
-        // Chosen operations with the value before each, and from where to look on after undoing it.
+        // The chosen operations, each with the value before it. After backtracking, the search resumes at the
+        // next index.
         let mut chosen: Vec<(usize, u64)> = Vec::new();
         let (mut value, mut from, mut first) = (0, 0, 0);
         let counts = |operation: &Operation| usize::from(operation.returned != u64::MAX);
@@ -93,7 +94,7 @@ impl Search {
         }
     }
 
-    /// The next operation from `from` on that may come now: nobody that is left returned before it was called.
+    /// The first operation at or after `from` that may come next: no remaining operation returned before it was called.
     fn next(&mut self, first: usize, from: usize, value: u64) -> Option<(usize, u64)> {
         let mut earliest_return = u64::MAX;
         for index in first..self.known {

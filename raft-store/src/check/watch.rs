@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-/// What one watcher has put together from a list and changes.
+/// The state that one watcher has built from a list and the events after it.
 #[derive(Clone, Debug)]
 pub struct Picture<K, V> {
     pub at: u64,
@@ -18,7 +18,7 @@ impl<K: Ord, V> Default for Picture<K, V> {
 }
 
 impl<K: Ord + Debug, V> Picture<K, V> {
-    /// Takes one change and answers what was there before. Several may have one revision.
+    /// Applies one change and returns the previous value. Several changes may share a revision.
     pub fn take(&mut self, revision: u64, key: K, after: Option<V>) -> Result<Option<V>, String> {
         if revision < self.at {
             return Err(format!(
@@ -34,7 +34,7 @@ impl<K: Ord + Debug, V> Picture<K, V> {
     }
 }
 
-/// Every change that anybody was told of: the one history that all must agree with.
+/// Every change that any watcher received: the canonical history that all watchers must agree with.
 #[derive(Clone, Debug)]
 pub struct Canon<K, V> {
     changes: BTreeMap<(u64, K), Option<V>>,
@@ -47,7 +47,7 @@ impl<K: Ord, V> Default for Canon<K, V> {
 }
 
 impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
-    /// Takes what somebody was told; two must not be told different things of one change.
+    /// Records a change that a watcher received. Fails if another watcher received a different value for it.
     pub fn learn(&mut self, revision: u64, key: &K, after: &Option<V>) -> Result<(), String> {
         let known = self.changes.entry((revision, key.clone())).or_insert_with(|| after.clone());
         if known == after {
@@ -56,7 +56,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         Err(format!("A4: {key:?} at {revision} is {known:?} for one watcher and {after:?} for another"))
     }
 
-    /// What was known of a key at a revision, if it changed there.
+    /// The key's new value, if it changed at this revision.
     pub fn at(&self, revision: u64, key: &K) -> Option<&Option<V>> {
         self.changes.get(&(revision, key.clone()))
     }
@@ -66,8 +66,8 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         self.changes.iter().map(|((revision, key), after)| (*revision, key, after))
     }
 
-    /// One watch that began after `from` and was told `told`, and by a bookmark that it had heard all up to `until`: each
-    /// change once, in order, none older than asked for, none left out.
+    /// Checks one watch that started after revision `from`, received the events `told`, and had a bookmark at
+    /// `until`. Each change must arrive once and in order, with none at or before `from` and none missing.
     pub fn session(&self, from: u64, told: &[(u64, K, Option<V>)], until: Option<u64>) -> Result<(), String> {
         let mut last = from;
         for (revision, key, after) in told {
@@ -100,7 +100,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         Ok(())
     }
 
-    /// What a list of a revision must show: each key's value with the revision that it is from.
+    /// The expected result of a list at this revision: each key's value and the revision that last changed it.
     pub fn fold(&self, revision: u64) -> BTreeMap<K, (u64, V)> {
         let mut state = BTreeMap::new();
         for ((at, key), after) in self.changes.iter().take_while(|((at, _), _)| *at <= revision) {

@@ -28,7 +28,7 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     Message { msg_type: kind as i32, from, to, term, ..Message::default() }
 }
 
-/// Node 1 leads, node 2 is its learner.
+/// Node 1 is the leader, and node 2 is a learner.
 fn leader() -> Replica<MemDisk> {
     let mut replica = Replica::create_first(MemDisk::new(), config(1)).unwrap();
     replica.advance(Millis(0)).unwrap();

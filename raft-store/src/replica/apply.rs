@@ -18,12 +18,13 @@ impl<D: Disk> Replica<D> {
         if committed.is_empty() {
             return Ok(());
         }
-        // raft-rs counts quorums by the *applied* members: a power cut must not take a replica back to older ones.
+        // raft-rs computes quorums from the *applied* membership, so a power loss must not revert a replica
+        // to an older one.
         let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;
         if let Some(change) = committed.iter().rev().find(is_change) {
             self.log.persist_commit(change.index)?;
         }
-        // Who was shown the state keeps what it was. Where nobody was, nothing is copied.
+        // Drop our own view first, so that the state is copied on write only if another view still shares it.
         self.node.mut_store().let_state_go();
         let applied = committed.iter().try_for_each(|entry| self.apply_one(entry));
         self.share_state();
@@ -92,11 +93,11 @@ impl<D: Disk> Replica<D> {
         change: Result<ConfChangeV2, prost::DecodeError>,
     ) -> Result<(), Fatal> {
         let change = change.map_err(|error| Fatal::Consensus(format!("entry {}: {error}", entry.index)))?;
-        // raft may ask at once for a snapshot, for who lags.
+        // Raft may immediately request a snapshot for a lagging peer.
         self.share_state();
         match self.node.apply_conf_change(&change) {
             Ok(conf) => self.state.set_members(Members::from_raft(&conf)),
-            // The same on every replica: the change does not fit the members, and they stay.
+            // The change is invalid for the current membership. Every replica ignores it in the same way.
             Err(error) => tracing::warn!(index = entry.index, %error, "Raft rejected a membership entry"),
         }
         self.node.mut_store().let_state_go();
@@ -106,7 +107,7 @@ impl<D: Disk> Replica<D> {
     }
 }
 
-/// The older form of a membership entry. We never make it; raft allows it.
+/// Converts the older form of a membership entry, which we never produce but Raft allows.
 fn as_v2(change: ConfChange) -> ConfChangeV2 {
     let single = ConfChangeSingle { change_type: change.change_type, node_id: change.node_id };
     ConfChangeV2 { changes: vec![single], context: change.context, ..ConfChangeV2::default() }

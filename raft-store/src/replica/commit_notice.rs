@@ -6,28 +6,28 @@ use super::Replica;
 use crate::disk::Disk;
 use crate::ids::Millis;
 
-/// Rounds without new entries after which the commit is told by itself.
+/// The number of rounds without new entries after which the commit index is sent separately.
 const ROUNDS: u32 = 8;
 
-/// What the followers have been told.
+/// Tracks the commit index that the followers have been sent.
 #[derive(Default)]
 pub(super) struct CommitNotice {
     told: u64,
     rounds: u32,
-    /// When the last command came, …
+    /// When the last command arrived.
     came: Millis,
-    /// … and whether it followed another.
+    /// Whether that command closely followed the previous one.
     streams: bool,
 }
 
 impl CommitNotice {
-    /// A command is proposed.
+    /// Records that a command was proposed.
     pub(super) fn comes(&mut self, now: Millis, stream_ms: u64) {
         self.streams = now.since(self.came) <= stream_ms;
         self.came = now;
     }
 
-    /// All followers are sent entries with this commit index, or it alone.
+    /// Records that all followers were sent this commit index, with or without entries.
     pub(super) fn told(&mut self, commit: u64) {
         self.told = self.told.max(commit);
         self.rounds = 0;
@@ -35,13 +35,14 @@ impl CommitNotice {
 }
 
 impl<D: Disk> Replica<D> {
-    /// When followers are told of a commit, if no entries carry it before: of a command that came alone at once.
+    /// When to send the commit index, unless new entries carry it first. After an isolated command it is due
+    /// immediately.
     pub(super) fn telling_due(&self) -> Option<Millis> {
         let wait = if self.commit_notice.streams { self.config.stream_ms } else { 0 };
         self.owes_commit().then_some(Millis(self.commit_notice.came.0 + wait))
     }
 
-    /// Tells it now, if there is something to tell.
+    /// Sends the commit index now, if it has advanced.
     pub(super) fn tell_commit(&mut self) {
         if self.owes_commit() {
             self.commit_notice.told(self.node.raft.raft_log.committed);
@@ -49,7 +50,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Once in each round: entries that keep coming by twos and threes must not hold it back for ever.
+    /// Sends the commit index if it is overdue. Called in every round, so that a steady trickle of entries
+    /// cannot delay it indefinitely.
     pub(super) fn tell_commit_if_late(&mut self) {
         self.commit_notice.rounds += 1;
         if self.commit_notice.rounds > ROUNDS || self.telling_due().is_some_and(|due| due <= self.now) {

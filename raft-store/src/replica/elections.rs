@@ -12,17 +12,18 @@ use crate::ids::NodeId;
 use crate::members::Members;
 use crate::timing;
 
-/// What earlier elections leave.
+/// State carried over from earlier elections.
 pub(super) struct Elections {
-    /// Attempts, of earlier lives too.
+    /// The attempt counter. It includes the log's start count, so it differs after a restart.
     attempts: u64,
-    /// Who was last heard to lead.
+    /// The last known leader.
     leader: Option<NodeId>,
     set: Option<Set>,
     ticks: u64,
 }
 
-/// The last time, in ticks, and what it followed from: it is asked for several times in each round, and seldom another.
+/// The last computed timeout in ticks, with its inputs. It is cached because it is needed several times per
+/// round and rarely changes.
 struct Set {
     ticks: usize,
     at: (u64, StateRole, u64),
@@ -49,7 +50,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// raft draws election timeouts from the thread's randomness at every change of role. They are replaced after each step.
+    /// raft-rs draws an election timeout from the thread's RNG at every role change. This replaces it with a
+    /// deterministic one after each step.
     pub(super) fn set_election_timeout(&mut self) {
         let raft = &self.node.raft;
         let at = (raft.term, raft.state, raft.leader_id);
@@ -78,7 +80,7 @@ fn is_candidate(role: StateRole) -> bool {
     matches!(role, StateRole::Candidate | StateRole::PreCandidate)
 }
 
-/// Which turn it is for `me`, and of how many; `None` for who has none.
+/// The slot of `me` and the number of slots. `None` for a non-voter or the last leader.
 pub(super) fn turn(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Option<(usize, usize)> {
     let at = |id: NodeId| voters.iter().position(|voter| *voter == id);
     let (mine, all) = (at(me)?, voters.len());
@@ -89,8 +91,9 @@ pub(super) fn turn(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Opt
     }
 }
 
-/// Ticks from `min` on, less than `max`, and none between two turns: the voters' ticks do not fall together. Not `min` itself where it can
-/// be helped: another voter, whose ticks fall between ours, would not yet miss its leader and not answer.
+/// Picks a timeout in `min..max` ticks. One tick is left unused between slots, because the voters' ticks are
+/// not aligned. `min` itself is avoided if possible: a voter whose ticks are offset from ours would still
+/// trust the leader, and ignore the request.
 fn ticks(min: usize, max: usize, turn: Option<(usize, usize)>, draw: u64) -> usize {
     let first = if max - min > 1 { min + 1 } else { min };
     let range = max - first;

@@ -12,10 +12,10 @@ use crate::limits;
 use crate::state::{Change, State};
 use crate::timing;
 
-/// What a leader counts. Empty elsewhere.
+/// The leader's TTL deadlines. Empty on other replicas.
 #[derive(Default)]
 pub(super) struct Expiry {
-    /// Changes up to here are counted; `None` when this replica does not lead.
+    /// The last revision whose changes are tracked. `None` if this replica is not the leader.
     seen: Option<Revision>,
     looked: Millis,
     due: BTreeMap<Key, (Millis, Revision)>,
@@ -23,7 +23,7 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// Counts what is new and takes out what is due: keys, and the revisions they go at.
+    /// Tracks new changes, and returns the expired keys with their mod revisions.
     fn look(&mut self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
         if now.since(self.looked) < timing::EXPIRY_LOOK_MS && self.seen.is_some() {
             return Vec::new();
@@ -66,7 +66,8 @@ impl Expiry {
         }
     }
 
-    /// What was proposed and is not gone by the next look, because the proposal was lost, is proposed again.
+    /// Returns the expired keys. They stay queued until they are deleted, so a lost proposal is retried at
+    /// the next check.
     fn take_due(&self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
         let (mut bytes, mut values) = (0, 0);
         let fits = |(at, key): &&(Millis, Key)| {
@@ -80,7 +81,7 @@ impl Expiry {
 }
 
 impl<D: Disk> Replica<D> {
-    /// Proposes the removal of what is due.
+    /// Proposes deleting the expired keys.
     pub(super) fn expire(&mut self) {
         if !self.is_established() {
             if self.expiry.seen.is_some() {
@@ -241,7 +242,7 @@ mod tests {
             bed.run(100);
         }
         let written = bed.replica.status().last_index;
-        // Longer than the history is kept: it would be compacted, too.
+        // Longer than the history's retention, so a compaction would be due too.
         bed.run(500_000);
         assert_eq!(bed.replica.status().last_index, written);
         bed.disk.set_capacity(None);

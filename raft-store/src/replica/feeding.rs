@@ -60,7 +60,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Tells voters and learners what they lack, where that is too big for a message: they have themselves fed.
+    /// Notifies the voters and learners that need a snapshot too large for one message, so that they request a feed.
     pub(super) fn tell_who_lacks(&mut self) {
         let lacking = self.node.mut_store().take_lacking();
         let lacks = Feed::Lacks { term: self.node.raft.term, base: self.node.store().base() };
@@ -74,8 +74,9 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// The leader's log begins after `base`. Who has come so far by a feed says so: by the answer that raft gives to an append of what is known
-    /// to be committed, which leaves when all of that is durable.
+    /// Handles the leader's notice that its log starts after `base`. A replica that is behind that index
+    /// requests a feed. Once it has caught up, it passes Raft an empty append from the leader. Raft's
+    /// response reports the committed index, and is sent only when that data is durable.
     fn take_lack(&mut self, from: NodeId, term: u64, base: u64) {
         let raft = &self.node.raft;
         if self.leader() != Some(from) || raft.term != term || self.leads() {
@@ -92,7 +93,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Each tick: leaves a feeder, asks another.
+    /// Leaves the feeder or subscribes to a new one, as needed. Called on every tick.
     pub(super) fn look_for_a_feed(&mut self) {
         let standing = self.standing();
         let look = self.follower.look(self.now, standing, &self.state.members.voters);
@@ -104,19 +105,19 @@ impl<D: Disk> Replica<D> {
             let from = self.place();
             self.say(feeder, stream, &Feed::Subscribe { scope, from });
         }
-        // Who is not fed and hears no raft knows of no leader.
+        // An observer with neither a feed nor recent Raft messages no longer knows the leader.
         let deaf = self.follower.fed().is_none() && standing.silent_ms >= timing::FEED_LEADERLESS_MS;
         if deaf && !standing.member && !standing.leads {
             self.node.raft.leader_id = raft::INVALID_ID;
         }
     }
 
-    /// When an `advance` is due though nothing came in: something is held back until then.
+    /// When `advance` must be called even without new input, because messages are being held back until then.
     pub fn due(&self) -> Option<Millis> {
         [self.feeder.due(), self.telling_due()].into_iter().flatten().min()
     }
 
-    /// Feeds whoever is fed.
+    /// Sends the pending messages to all subscribers.
     pub(super) fn feed(&mut self) {
         if self.feeder.feeds() == 0 {
             return;
@@ -128,7 +129,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// raft's answer to a fed batch: what it had appended is durable now.
+    /// Turns Raft's response to a feed batch into an acknowledgement. The appended entries are durable by now.
     pub(super) fn acknowledge_feed(&mut self, message: &Message) {
         let told = if message.reject { self.follower.stream() } else { self.follower.acknowledges(self.now) };
         if let Some((feeder, stream)) = told {
@@ -136,7 +137,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// An entry has applied: is the state what the feeder's was?
+    /// Records the state hash after an entry is applied, and compares it with the feeder's.
     pub(super) fn compare_with_feeder(&mut self) {
         let (index, hash) = (self.state.applied_index, self.state.hash);
         self.recent.applied(index, hash);
@@ -145,7 +146,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// A raft message of a leader's was taken.
+    /// Records the time if Raft accepted a message from the current leader.
     pub(super) fn heard_leader(&mut self, kind: Option<MessageType>, term: u64) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
         if matches!(kind, Some(MsgAppend | MsgHeartbeat | MsgSnapshot)) && term == self.node.raft.term {
@@ -153,7 +154,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// What reads ask for by the feed's messages, because raft would not answer one that is no member.
+    /// Requests a read index with a feed message, because Raft would not respond to a non-member.
     pub(super) fn ask_for_index(&mut self, context: ReadContext) {
         if let Some(leader) = self.leader() {
             let ReadContext { boot, counter, .. } = context;
@@ -161,7 +162,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Reads, here or at one that is fed, wait for what this replica has yet to be fed.
+    /// Asks the feeder to skip batching, because a read here or on a subscriber is waiting for `index`.
     fn hurry(&mut self, index: u64) {
         if index > self.state.applied_index
             && let Some((feeder, _, _)) = self.follower.fed()
@@ -171,13 +172,13 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// A read index that raft confirmed for an observer.
+    /// Sends an observer the read index that Raft confirmed for it.
     pub(super) fn tell_index(&mut self, context: ReadContext, index: u64) {
         let ReadContext { asker, boot, counter } = context;
         self.say(asker, 0, &Feed::Index { boot, counter, index });
     }
 
-    /// Whether it votes or learns by its own log.
+    /// Whether this replica is a voter or learner according to its own log.
     pub(super) fn is_member(&self) -> bool {
         self.state.members.contains(self.config.id)
     }
@@ -216,7 +217,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// raft takes it as an append of a leader's, but must not take the feeder for one.
+    /// Passes a batch to Raft as a leader's append, then restores the leader and election timer, so that Raft
+    /// does not mistake the feeder for a leader.
     pub(super) fn step_fed(&mut self, message: Message, news: News) {
         let raft = &self.node.raft;
         let (term, leader, elapsed) = (raft.term, raft.leader_id, raft.election_elapsed);
@@ -232,7 +234,7 @@ impl<D: Disk> Replica<D> {
         self.learn_leader(news);
     }
 
-    /// An observer knows of the leader by its feed.
+    /// An observer learns the leader's ID from its feed.
     pub(super) fn learn_leader(&mut self, news: News) {
         if self.is_member() || self.leads() {
             return;
@@ -241,14 +243,14 @@ impl<D: Disk> Replica<D> {
         self.node.raft.leader_id = leader;
     }
 
-    /// This replica and its feeder hold different things: no more from there.
+    /// Reports that this replica and its feeder have diverged, and leaves that feeder.
     fn differs(&mut self, index: u64) {
         let Some((feeder, stream)) = self.follower.differs(self.now, index) else { return };
         tracing::error!(%feeder, index, "this node's state differs from its replication source, which should never happen; \
             replication from that source has stopped. The leader compares all nodes and reports the \
             one that diverged");
         self.say(feeder, stream, &Feed::Leave);
-        // What its feeder named as leader may hold other things too: no read is answered by what that said.
+        // The leader that this feeder named may have diverged too, so do not serve reads that it confirmed.
         if !self.is_member() {
             self.node.raft.leader_id = raft::INVALID_ID;
             self.reads.discard_confirmations();
@@ -274,7 +276,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// How many feeds away from a voter this replica's news is; `None` if it is no news.
+    /// The number of feeds between this replica and a voter. `None` if its data is not current.
     fn hops(&self) -> Option<u32> {
         let standing = self.standing();
         let fed = || {
@@ -282,13 +284,13 @@ impl<D: Disk> Replica<D> {
             let near = news.hops + 1 < limits::FEED_HOPS && !self.follower.lags(self.now);
             (near && self.has_news()).then_some(news.hops + 1)
         };
-        // Who hears its leader, and lacks what that has, has news of nothing but itself.
+        // A member that hears from the leader but needs a snapshot is not current.
         let lacks = self.follower.is_lacking(self.now);
         let hears = self.heard.is_some() && standing.silent_ms < timing::FEED_SILENCE_MS && !lacks;
         if standing.leads || (standing.member && hears) { Some(0) } else { fed() }
     }
 
-    /// Its feeder speaks, and hears of a leader.
+    /// Whether the feeder is responsive and knows a leader.
     fn has_news(&self) -> bool {
         self.follower.fed().is_some_and(|(_, news, _)| news.leader != 0) && !self.follower.is_silent(self.now)
     }
@@ -323,7 +325,7 @@ impl<D: Disk> Replica<D> {
             },
             leads: self.leads(),
             votes: self.state.members.voters.contains(&self.config.id),
-            // Who leads lags behind nobody, however full its disk is.
+            // A leader is never behind, even if its disk is full.
             fresh: hops.is_some() && (self.leads() || !self.log.is_disk_full()),
             members: &self.state.members,
             others: self.others(),

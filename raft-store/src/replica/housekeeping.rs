@@ -12,21 +12,22 @@ use crate::effect::Fatal;
 use crate::ids::{Millis, NodeId, Revision};
 use crate::timing;
 
-/// Part of the newest snapshot's length that the entries in memory may have: who lags by less gets those, and not all of it.
+/// The in-memory log may grow to the latest snapshot's size divided by this. A node that lags by less gets
+/// entries instead of a snapshot.
 const TRAILING_PART: u64 = 64;
 
-/// What tidying needs to remember.
+/// The state of periodic maintenance.
 pub(super) struct Housekeeping {
     ticked: bool,
     /// Everything applied before the last stop lies at or below this index.
     applied_before: u64,
     samples: VecDeque<(Millis, Revision)>,
     snapshots_out: BTreeMap<NodeId, Millis>,
-    /// When this leader told who that it lacks a state.
+    /// When this leader last notified each peer that it needs a snapshot.
     lacks_told: BTreeMap<NodeId, Millis>,
-    /// When this leader's peers were seen to answer. (What raft says of that it forgets at each look of its own.)
+    /// When each of this leader's peers last responded. Raft clears its own activity flag at each quorum check.
     answered: BTreeMap<u64, Millis>,
-    /// Whether it led when that was looked at last.
+    /// Whether this replica was the leader at the last check.
     led: bool,
 }
 
@@ -64,7 +65,8 @@ impl Housekeeping {
         self.snapshots_out.extract_if(.., is_overdue).map(|(peer, _)| peer).collect()
     }
 
-    /// Whether a peer that lacks a state is to be told so: raft asks for it at every append, and once a heartbeat is enough.
+    /// Whether to notify a peer that it needs a snapshot. Raft requests one at every append, but one notice
+    /// per heartbeat is enough.
     pub(super) fn tells_lack(&mut self, peer: NodeId, now: Millis) -> bool {
         let due = self.lacks_told.get(&peer).is_none_or(|at| now.since(*at) >= timing::HEARTBEAT_MS / 2);
         if due {
@@ -73,12 +75,12 @@ impl Housekeeping {
         due
     }
 
-    /// Whether a peer was told so a moment ago.
+    /// Whether a peer was recently notified that it needs a snapshot.
     pub(super) fn lacks(&self, peer: NodeId, now: Millis) -> bool {
         self.lacks_told.get(&peer).is_some_and(|at| now.since(*at) < timing::FEED_LACKS_MS)
     }
 
-    /// Notes the revision of now; the newest one that is older than the history may be.
+    /// Samples the current revision, and returns the newest sample that is older than the history's retention.
     fn sample(&mut self, now: Millis, revision: Revision) -> Option<Revision> {
         if self.samples.back().is_some_and(|(at, _)| now.since(*at) < timing::HISTORY_SAMPLE_MS) {
             return None;
@@ -96,7 +98,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn keep_house(&mut self) -> Result<(), Fatal> {
         let raft_log = &self.node.raft.raft_log;
         let (commit, last) = (raft_log.committed, raft_log.last_index());
-        // A tail that a new leader replaced by a shorter one was never applied.
+        // If a new leader replaced the log's tail with a shorter one, the removed entries were never applied.
         self.housekeeping.applied_before = self.housekeeping.applied_before.min(last.max(1));
         if std::mem::take(&mut self.housekeeping.ticked) {
             self.log.persist_commit(commit)?;
@@ -112,7 +114,8 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// Forgets entries that nobody is thought to need any more. After those that are fed were offered what has just been applied.
+    /// Drops the in-memory entries that no node is expected to need. Call this after subscribers have been
+    /// offered the newly applied entries.
     pub(super) fn forget_entries(&mut self) {
         let applied = self.state.applied_index;
         let trailing = self.config.trailing_bytes.max(self.log.snapshot_bytes() / TRAILING_PART);
@@ -131,30 +134,31 @@ impl<D: Disk> Replica<D> {
         }
         let (me, now) = (self.config.id.0, self.now);
         let others = self.node.raft.prs().iter().filter(|(id, _)| **id != me);
-        // A new leader knows nothing of who answered the one before.
+        // A new leader does not know which peers were responsive, so it assumes that all were.
         let active = others.filter(|(_, peer)| peer.recent_active || !led);
         let answered = &mut self.housekeeping.answered;
         answered.extend(active.map(|(id, _)| (*id, now)));
         answered.retain(|_, at| now.since(*at) < timing::LAGGARD_MS);
     }
 
-    /// The first entry that somebody lacks who is sent entries, or a state that they follow on.
+    /// The first entry that a peer or subscriber still needs, either now or after its snapshot.
     fn needed_by_others(&self) -> Option<u64> {
         let base = self.node.store().base();
         let answered = &self.housekeeping.answered;
         let peers = self.node.raft.prs().iter().filter(|(id, _)| self.leads() && **id != self.config.id.0);
         let lacking = peers.filter_map(|(id, peer)| match peer.state {
-            // Until its outcome is known: to install it may take long.
+            // Keep the entries after the snapshot until its result is known. Installing it may take long.
             ProgressState::Snapshot => Some(peer.pending_snapshot + 1),
             _ if !answered.contains_key(id) => None,
-            // Not known yet, to a new leader; or it is being fed a state, and is to find here what follows.
+            // Either a new leader does not know the peer's position yet, or the peer is receiving a snapshot
+            // over a feed and will need the entries after it.
             _ if peer.matched < base => Some(base + 1),
             _ => Some(peer.matched + 1),
         });
         lacking.chain(self.feeder.needs()).filter(|index| *index > base).min()
     }
 
-    /// The leader moves the history's floor by age.
+    /// On the leader, proposes compacting the history by age.
     pub(super) fn sample_history(&mut self) {
         if !self.is_established() {
             return self.housekeeping.samples.clear();

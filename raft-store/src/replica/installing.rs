@@ -20,7 +20,7 @@ use crate::state::State;
 use crate::storage::{Memory, Tail};
 use crate::{limits, raft_log_drain};
 
-/// A fed state that waits until raft has nothing half done. Its file is whole.
+/// A complete snapshot from a feed, already on disk, that waits for Raft to finish its round.
 pub(super) struct Installing {
     state: State,
     from: NodeId,
@@ -44,7 +44,7 @@ impl<D: Disk> Replica<D> {
         let committed = log.committed;
         match () {
             () if index <= committed => self.say(from, stream, &Feed::Ack { index: committed, fits: true }),
-            // All of it is in the log already: it only was not known to be committed.
+            // The log already has all of the snapshot's entries. They were only not known to be committed.
             () if log.match_term(index, term) => {
                 let own = self.node.raft.term.max(piece.news.term);
                 let message = follow::append(self.config.id.0, own, (index, term), index, Vec::new());
@@ -61,7 +61,8 @@ impl<D: Disk> Replica<D> {
     fn grow(&mut self, from: NodeId, stream: u64, piece: Piece) {
         let place = piece.place;
         let source = (from, stream);
-        // What is late of a state that the feeder has given up. It has counted what was taken of the one after it, and sends that once.
+        // Ignore a delayed chunk of a snapshot that the feeder has abandoned. The feeder will not resend the
+        // acknowledged chunks of the newer one.
         let newer = |growing: &Growing| growing.source() == source && growing.place() > place;
         if self.growing.as_ref().is_some_and(newer) {
             return;
@@ -77,7 +78,7 @@ impl<D: Disk> Replica<D> {
         self.growing = Some(growing);
     }
 
-    /// Takes the pieces that came since the last round.
+    /// Writes and decodes the chunks that arrived since the last round.
     pub(super) fn take_in_fed(&mut self) -> Result<(), Fatal> {
         let fed = self.follower.stream();
         let Some(mut growing) = self.growing.take().filter(|growing| fed == Some(growing.source())) else {
@@ -104,7 +105,7 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// False if the disk has no room for them.
+    /// Returns false if the disk has no space for the chunks.
     fn write_pieces(&mut self, growing: &mut Growing) -> Result<bool, Fatal> {
         if growing.taken() == 0 && !self.log.begin_fed(growing.place().0)? {
             return Ok(false);
@@ -130,7 +131,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// What came was no state: no more from there, for long.
+    /// Discards an invalid snapshot, and avoids its feeder for a long time.
     fn give_up(&mut self, from: NodeId) -> Result<(), Fatal> {
         self.refuse(from, "invalid replicated snapshot");
         if let Some((feeder, stream)) = self.follower.shun(self.now) {
@@ -139,7 +140,8 @@ impl<D: Disk> Replica<D> {
         Ok(self.log.drop_fed()?)
     }
 
-    /// Installs a fed state that is newer; whether it did. Only when raft has nothing half done: it begins anew.
+    /// Installs a received snapshot if it is newer, and returns whether it did. Call this only between
+    /// rounds, because it recreates the Raft node.
     pub(super) fn install_fed(&mut self) -> Result<bool, Fatal> {
         let Some(installing) = self.installing.take() else { return Ok(false) };
         let Installing { state, from, stream, term } = installing;

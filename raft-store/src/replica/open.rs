@@ -27,24 +27,25 @@ use crate::storage::Memory;
 use crate::timing;
 
 impl<D: Disk> Replica<D> {
-    /// Makes a new cluster with this replica as its only voter. The disk must hold no store.
+    /// Creates a cluster with this replica as its only voter. The disk must not contain a store.
     pub fn create_first(disk: D, config: Config) -> Result<Self, OpenError> {
         let state = State { version: config.supported.newest, ..State::first(config.id) };
         Self::create(disk, config, Some(state))
     }
 
-    /// Makes an empty replica that waits until a leader, which was told to add it, sends it the state. The disk must
-    /// hold no store.
+    /// Creates an empty replica that waits for a leader to add it and send it a snapshot. The disk must not
+    /// contain a store.
     pub fn create_joining(disk: D, config: Config) -> Result<Self, OpenError> {
         Self::create(disk, config, None)
     }
 
-    /// Makes a new cluster with this replica as its only voter, from a state that was rescued. The disk must hold no store.
+    /// Creates a cluster from a recovered state, with this replica as its only voter. The disk must not
+    /// contain a store.
     pub(crate) fn create_from(disk: D, config: Config, state: State) -> Result<Self, OpenError> {
         Self::create(disk, config, Some(state))
     }
 
-    /// Continues from what the disk holds: a torn tail is cut, anything else that is wrong is an error.
+    /// Opens an existing store. A torn write at the end of the log is discarded; any other damage is an error.
     pub fn open(mut disk: D, config: Config) -> Result<Self, OpenError> {
         let identity = identity(&config)?;
         let mut found = recover::recover(&mut disk, &identity)?;

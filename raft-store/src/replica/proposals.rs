@@ -13,18 +13,18 @@ use crate::effect::Effect;
 use crate::ids::ProposalId;
 use crate::limits;
 
-/// Proposals on their way.
+/// Queued and pending proposals.
 #[derive(Default)]
 pub(super) struct Proposals {
     queue: Vec<(Option<ProposalId>, Vec<u8>)>,
     pending: BTreeMap<u64, (u64, ProposalId)>,
     epoch_term: u64,
-    /// The log's end when the replica last proposed something of its own.
+    /// The last log index after the replica last proposed an internal command.
     own_end: u64,
 }
 
 impl Proposals {
-    /// Whose entry this was. An entry of another term at that index replaced ours: then nobody's.
+    /// Removes and returns the proposal for an applied entry. `None` if an entry from another term replaced it.
     pub(super) fn applied(&mut self, index: u64, term: u64) -> Option<ProposalId> {
         match self.pending.get(&index) {
             Some((proposed, id)) if *proposed == term || planted!(AnswerByIndex) => {
@@ -36,7 +36,7 @@ impl Proposals {
         }
     }
 
-    /// Takes out everything that was proposed in another term than `leading`.
+    /// Removes and returns all proposals from terms other than `leading`.
     fn lost(&mut self, leading: Option<u64>) -> Vec<ProposalId> {
         let is_lost = |_: &u64, proposed: &mut (u64, ProposalId)| {
             Some(proposed.0) != leading && !planted!(AnswerByIndex)
@@ -71,12 +71,12 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Proposes a command of the replica's own.
+    /// Proposes an internal command, which gets no response.
     pub(super) fn propose_own(&mut self, command: &Command) {
         self.proposals.queue.push((None, codec::encode_command(command)));
     }
 
-    /// Puts all queued proposals into the log in one step of raft.
+    /// Appends all queued proposals to the log in one Raft step.
     pub(super) fn flush_proposals(&mut self) {
         let term = self.node.raft.term;
         if self.leads() && self.proposals.epoch_term != term {
@@ -101,7 +101,8 @@ impl<D: Disk> Replica<D> {
         let mut taken = Vec::with_capacity(queue.len());
         for (id, data) in queue {
             let size = data.len() as u64;
-            // raft takes anything when nothing is uncommitted, and refuses the whole message otherwise.
+            // Raft accepts any size when nothing is uncommitted. Otherwise it rejects the whole message if
+            // that exceeds the limit.
             if used == 0 || used + size <= limits::UNCOMMITTED_BYTES || id.is_none() {
                 used += size;
                 taken.push((id, data));
@@ -118,8 +119,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Whether the last command of its own is under way still. One that cannot be committed would be joined by another one each second, or minute,
-    /// until they have filled a disk.
+    /// Whether the last internal command is still uncommitted. Without this check, a leader that cannot
+    /// commit would add another every second or minute, until a disk is full.
     pub(super) fn own_is_under_way(&self) -> bool {
         let log = &self.node.raft.raft_log;
         log.committed < self.proposals.own_end.min(log.last_index())
@@ -140,14 +141,14 @@ impl<D: Disk> Replica<D> {
             };
             return ids.into_iter().for_each(|id| self.answer(id, Outcome::Refused(refusal)));
         }
-        // They carry it.
+        // The appends carry the commit index.
         self.commit_notice.told(self.node.raft.raft_log.committed);
         let (term, first) = (self.node.raft.term, before + 1);
         let named = ids.into_iter().zip(first..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
         self.proposals.pending.extend(named);
     }
 
-    /// Answers what can no longer be answered by apply.
+    /// Reports `Lost` for requests that were pending when leadership was lost.
     pub(super) fn lose_what_is_lost(&mut self) {
         let leading = self.leads().then_some(self.node.raft.term);
         for id in self.proposals.lost(leading) {

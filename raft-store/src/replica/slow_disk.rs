@@ -14,40 +14,43 @@ use crate::effect::Fatal;
 use crate::ids::{Millis, NodeId};
 use crate::timing;
 
-/// More than any change of members takes.
+/// An upper bound on the size of a membership entry.
 const OWN_BYTES: usize = 1 << 10;
-/// How often the pause between two handovers doubles: up to an hour.
+/// How many times the delay between leadership transfers can double, which makes it about an hour.
 const LONGEST_REST: u32 = 7;
 
-/// How slow the disk was, and when leadership was last handed over because of it.
+/// Tracks slow syncs, and when the disk last caused a leadership transfer.
 #[derive(Default)]
 pub(super) struct SlowDisk {
     slow_in_a_row: u32,
     handed_over: Option<Millis>,
-    /// How often that was since this disk had room. Where all are full it helps nobody, and each election takes some of the last room.
+    /// The number of transfers since this disk last had free space. If all disks are full, transfers do not
+    /// help, and each election uses some of the remaining space.
     in_vain: u32,
     looked: Millis,
 }
 
 impl SlowDisk {
-    /// Whether the disk takes long steps of a snapshot. They make rounds slow by themselves, so one that was slow says nothing yet; after
-    /// two the next step is short, and shows what the disk does without. (All of them count towards a handover.)
+    /// Whether to write a snapshot in long steps. These slow down rounds by themselves, so one slow round
+    /// means little. After two, the next step is short, which shows the disk's speed without them. All slow
+    /// rounds count towards a leadership transfer.
     pub(super) fn is_light(&self) -> bool {
         self.slow_in_a_row < 2
     }
 
-    /// Takes how long one round took with its sync.
+    /// Records the duration of one round, including its sync.
     pub(super) fn synced(&mut self, took_ms: u64) {
         self.slow_in_a_row = match took_ms {
             0..timing::SLOW_SYNC_MS => 0,
-            // One so long is as bad as many in a row.
+            // One stall is as bad as many slow syncs in a row.
             timing::STALLED_SYNC_MS.. => timing::SLOW_SYNCS,
             _ => self.slow_in_a_row + 1,
         };
     }
 }
 
-/// Whether it is one without which no leader can begin, or no change of members ends. They are few and small.
+/// Whether the entry is needed to establish a leader or to complete a membership change. Such entries are few
+/// and small.
 fn is_a_leaders_own(entry: &Entry) -> bool {
     let is_epoch = || matches!(codec::decode_command(&entry.data), Ok(Command::Epoch { .. }));
     entry.data.len() <= OWN_BYTES
@@ -55,13 +58,14 @@ fn is_a_leaders_own(entry: &Entry) -> bool {
 }
 
 impl<D: Disk> Replica<D> {
-    /// Whether the disk has no room for more than the replica's own marks.
+    /// Whether the disk is too full to accept client writes.
     pub fn is_disk_full(&self) -> bool {
         self.log.is_disk_full()
     }
 
-    /// Leaves what a full disk takes of these entries: a leader's own, and clients' that one of these comes after, if there is as much to spare. Otherwise
-    /// two full disks of three would keep a leader from answering reads, and from replacing them. Says whether anything was left, or nothing to take.
+    /// Trims an append to what a full disk accepts: the leader's internal entries, and the client entries before them
+    /// if there is enough headroom. Otherwise two full disks out of three would keep a leader from serving reads and
+    /// from replacing those voters. Returns whether to accept the append; one without entries is always accepted.
     pub(super) fn bears(&self, entries: &mut Vec<Entry>) -> bool {
         let Some(last) = entries.iter().rposition(is_a_leaders_own) else { return entries.is_empty() };
         entries.truncate(last + 1);
@@ -69,7 +73,7 @@ impl<D: Disk> Replica<D> {
             || self.log.has_headroom(entries.iter().map(prost::Message::encoded_len).sum())
     }
 
-    /// Looks whether there is room again, and gives up leading where the disk does not serve it.
+    /// Checks whether a full disk has space again, and transfers leadership if the disk is full or slow.
     pub(super) fn bear(&mut self) -> Result<(), Fatal> {
         if self.now.since(self.slow_disk.looked) < timing::SLOW_DISK_LOOK_MS {
             return Ok(());
@@ -99,7 +103,8 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// The voter that answers and holds the most; of equals the next one round the circle, as its disk may be as full.
+    /// The responsive voter with the most entries. Ties go to the next ID in round-robin order, so that
+    /// leadership moves on to the others if that node's disk is full too.
     fn heir(&self) -> Option<NodeId> {
         let progress = self.node.raft.prs().iter();
         let fit = progress.filter(|(id, progress)| {
@@ -193,7 +198,7 @@ mod tests {
         }
         for boot in 2..8 {
             drop(replica);
-            // Whatever is free is taken by others meanwhile.
+            // Other programs take all free space in the meantime.
             disk.set_capacity(Some(disk.used()));
             replica =
                 Replica::open(disk.clone(), config()).unwrap_or_else(|error| panic!("boot {boot}: {error}"));

@@ -17,12 +17,12 @@ use crate::{limits, timing};
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const PEER: NodeId = NodeId(2);
 
-/// Node 1 leads, and this was its first change.
+/// Node 1 as the leader, after this first membership change.
 fn leader(change: MemberChange) -> Replica<MemDisk> {
     led(change).0
 }
 
-/// And what came of the change.
+/// Like `leader`, but also returns the change's effects.
 fn led(change: MemberChange) -> (Replica<MemDisk>, Vec<Effect>) {
     let config = Config::new(NodeId(1), CLUSTER, 3);
     let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
@@ -32,7 +32,7 @@ fn led(change: MemberChange) -> (Replica<MemDisk>, Vec<Effect>) {
     (replica, effects)
 }
 
-/// Node 2 says something; what is sent to it then, and what else happens.
+/// Delivers a message from node 2, and returns the effects.
 fn says(replica: &mut Replica<MemDisk>, kind: MessageType, more: Message) -> Vec<Effect> {
     let term = if kind == MessageType::MsgReadIndex { 0 } else { replica.status().term };
     let message = Message { msg_type: kind as i32, from: 2, to: 1, term, ..more };
@@ -83,7 +83,7 @@ fn proposals_that_wait_for_their_commit_are_bounded_in_bytes() {
         }
         refused(&replica.advance(Millis(2)).unwrap(), Refusal::Busy)
     };
-    // Fifteen and what is around them fit, as many as that in one round.
+    // Fifteen values fit, including their overhead, even within one round.
     let fit = (limits::UNCOMMITTED_BYTES / (limits::VALUE_BYTES as u64 + 1)) as usize;
     assert_eq!(propose(1..=20, limits::VALUE_BYTES), (fit as u64 + 1..=20).collect::<Vec<_>>());
     assert_eq!(propose(21..=21, limits::VALUE_BYTES), [21], "nor in another one");
@@ -127,7 +127,7 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
     let delete = |n: usize| Op::Delete { key: format!("k{n}").as_str().into() };
     let added = (0..1_000).take_while(|n| answer(None, vec![put(*n, 1_000)]) != full).count();
     assert_eq!(added, 120_000 / 1_060 + 1, "as many as fit, and the one that comes to the bound");
-    // What is there may grow by a twelfth of all, a leader's decisions by another one.
+    // Existing keys may exceed the limit by a twelfth, and a leader's decisions by another twelfth.
     let grown = (0..added).take_while(|n| answer(None, vec![put(*n, 2_000)]) != full).count();
     assert_eq!(grown, 10);
     let more = (0..1_000).take_while(|n| answer(Some(epoch), vec![put(1_000 + n, 1_000)]) != full).count();
@@ -207,7 +207,7 @@ fn all_reads_that_wait_share_one_round() {
 #[test]
 fn a_snapshot_that_nobody_reports_on_is_given_up_after_its_time_and_sent_again() {
     let (mut replica, effects) = led(MemberChange::AddLearner(PEER));
-    // It has nothing of what comes before the first entries that it is sent.
+    // The peer has none of the entries before the first append.
     let rejected = sent(&effects, MessageType::MsgAppend)[0].index;
     let nothing = Message { reject: true, index: rejected, ..Message::default() };
     let bulk = |effects: &[Effect]| {

@@ -8,12 +8,12 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::Entry;
 
-/// The sum.
+/// The wrapping sum of all entries' hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Content(u128);
 
 impl Content {
-    /// The sum over all of these.
+    /// The checksum of these entries.
     #[cfg(test)]
     pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Entry>) -> Content {
         let mut content = Content::default();

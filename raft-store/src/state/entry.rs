@@ -11,19 +11,20 @@ use super::sys::Shared;
 use crate::codec;
 use crate::ids::Revision;
 
-/// The key's length in two bytes, then both revisions in six each. Whether they are the same makes no difference to the length: a key that is
-/// changed for the first time fits where another like it was.
+/// The size of the short header: the key's length in two bytes, then both revisions in six bytes each. The size is the
+/// same whether or not the revisions are equal, so a key's first update fits in a slot of the same size.
 const SHORT: usize = 14;
-/// Where the key has 65,535 bytes or more, or a revision is 2^48 or more: `IS_LONG` for the key's length, then that in four bytes and both revisions in eight each.
+/// The size of the long header, used if the key has 65,535 bytes or more, or a revision is 2^48 or more: the
+/// marker `IS_LONG`, the key's length in four bytes, then both revisions in eight bytes each.
 const LONG: usize = 22;
 const IS_LONG: u16 = u16::MAX;
 
-/// A key and what it holds. Cloning copies a pointer.
+/// A key with its value and revisions. Cloning copies a pointer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Entry(Shared);
 
 impl Entry {
-    /// `key` holds `value`, was made at `create` and changed last at `modified`.
+    /// An entry that was created at revision `create` and last changed at `modified`.
     pub fn new(key: &[u8], value: &[u8], create: Revision, modified: Revision) -> Entry {
         let length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB");
         let short =
@@ -49,13 +50,13 @@ impl Entry {
         &self.0[header..header + key]
     }
 
-    /// The bytes that it holds.
+    /// The value.
     pub fn value(&self) -> &[u8] {
         let (header, key) = self.lengths();
         &self.0[header + key..]
     }
 
-    /// The revision that made the key (again, if it was deleted before).
+    /// The revision that created the key, or recreated it after a deletion.
     pub fn create_revision(&self) -> Revision {
         Revision(if self.is_long() { self.number::<8>(6) } else { self.number::<6>(2) })
     }
@@ -65,7 +66,7 @@ impl Entry {
         Revision(if self.is_long() { self.number::<8>(14) } else { self.number::<6>(8) })
     }
 
-    /// Of the header and of the key.
+    /// The lengths of the header and the key.
     fn lengths(&self) -> (usize, usize) {
         match self.number::<2>(0) {
             long if long == u64::from(IS_LONG) => (LONG, self.number::<4>(2) as usize),
@@ -77,7 +78,7 @@ impl Entry {
         self.number::<2>(0) == u64::from(IS_LONG)
     }
 
-    /// The number in so many bytes from there on.
+    /// Reads a little-endian number of `BYTES` bytes at offset `at`.
     fn number<const BYTES: usize>(&self, at: usize) -> u64 {
         let mut bytes = [0; 8];
         bytes[..BYTES].copy_from_slice(&self.0[at..at + BYTES]);
@@ -101,7 +102,7 @@ impl std::fmt::Debug for Entry {
     }
 }
 
-/// As an object of a state: its key, then what it holds.
+/// The snapshot encoding of an object: its key, then its value and revisions.
 impl Encode for Entry {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.key().encode(encoder)?;
@@ -123,7 +124,7 @@ impl<'de, C> BorrowDecode<'de, C> for Entry {
     }
 }
 
-/// An entry beside its key: value, create_revision, mod_revision.
+/// Encodes an entry without its key: value, create revision, mod revision.
 struct Held<'a>(&'a Entry);
 
 impl Encode for Held<'_> {
@@ -144,14 +145,14 @@ fn borrow_held<'de, D: BorrowDecoder<'de>>(key: &[u8], decoder: &mut D) -> Resul
     Ok(Entry::new(key, value, Revision::decode(decoder)?, Revision::decode(decoder)?))
 }
 
-/// One key's change at one revision, as watchers see it. One of both entries is there.
+/// One key's change at one revision, as watchers see it. At least one of `before` and `after` is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The transaction's revision; several changes may share it.
     pub revision: Revision,
-    /// What it held before, `None` if it was made.
+    /// The previous entry, or `None` if the key was created.
     pub before: Option<Entry>,
-    /// What it holds after, `None` if it was deleted.
+    /// The new entry, or `None` if the key was deleted.
     pub after: Option<Entry>,
 }
 
@@ -162,7 +163,7 @@ impl Change {
     }
 }
 
-/// Revision, key, then both entries without it.
+/// Encodes the revision, the key, and then both entries without their keys.
 impl Encode for Change {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.revision.encode(encoder)?;
@@ -223,7 +224,7 @@ mod tests {
                 assert_ne!(made, other);
             }
         }
-        // The border between both is no part of what they hold together.
+        // The boundary between key and value matters, even if their concatenation is equal.
         assert_ne!(entry("ab", "c", 1, 1), entry("a", "bc", 1, 1));
     }
 }

@@ -8,7 +8,7 @@ use super::{Change, Entry};
 use crate::ids::Revision;
 use crate::limits;
 
-/// The watch was asked to resume before the history begins: list anew, then watch from there.
+/// The requested revision is older than the history. List again, then watch from the list's revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the history up to revision {floor} is compacted; list again and watch from the list's revision")]
 pub struct Compacted {
@@ -38,7 +38,7 @@ impl History {
         self.changes.len()
     }
 
-    /// What the window's bound counts.
+    /// The size that counts towards the window's limit.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -48,12 +48,12 @@ impl History {
         self.changes.front().map(|change| change.revision)
     }
 
-    /// The changes but for the first `skipped`.
+    /// All changes except the first `skipped`.
     pub(crate) fn all_from(&self, skipped: usize) -> impl Iterator<Item = &Change> {
         self.changes.focus().narrow(skipped.min(self.changes.len())..).into_iter()
     }
 
-    /// The changes of revisions after `after`, none for the present or the future.
+    /// The changes after revision `after`. Empty if that is the current or a future revision.
     pub(crate) fn after(&self, after: Revision) -> Result<impl Iterator<Item = &Change>, Compacted> {
         if after < self.floor {
             return Err(Compacted { floor: self.floor });
@@ -67,7 +67,7 @@ impl History {
         self.changes.push_back(change);
     }
 
-    /// Drops everything, up to `floor`, which may lie beyond what was ever changed.
+    /// Drops all changes and raises the floor, which may be beyond the last change.
     pub(crate) fn forget(&mut self, floor: Revision) {
         *self = History { floor: floor.max(self.floor), ..History::default() };
     }
@@ -105,7 +105,8 @@ impl History {
     }
 }
 
-/// What a change counts for in the window. Part of the apply rules.
+/// The size that a change counts towards the window's limit. It affects the replicated state, so it must be
+/// the same on all replicas.
 fn weight(change: &Change) -> u64 {
     let value = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value().len());
     (change.key().len() + value(&change.before) + value(&change.after) + 96) as u64

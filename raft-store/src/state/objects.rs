@@ -13,12 +13,12 @@ use imbl_sized_chunks::Chunk;
 use super::Entry;
 use super::sys::Shared;
 
-/// Most entries of a leaf.
+/// The maximum number of entries in a leaf.
 const ENTRIES: usize = 32;
-/// Most children of a branch.
+/// The maximum number of children of a branch.
 const CHILDREN: usize = 16;
 
-/// Entries by key. Cloning copies a pointer; what changes afterwards is copied first.
+/// Entries by key. Cloning copies a pointer, and later changes are copy-on-write.
 #[derive(Clone, Default)]
 pub(crate) struct Objects {
     root: Option<Node>,
@@ -37,37 +37,37 @@ type Leaf = Chunk<Entry, ENTRIES>;
 
 #[derive(Clone)]
 struct Branch {
-    /// For each child but the first: no key of it is less than this, and every key of the one before it is. Keys' bytes alone, so that
-    /// nothing keeps what a key held.
+    /// The lower bound of each child except the first: its keys are at least this, and the previous child's
+    /// are less. Only the key's bytes are stored, so that no old value is kept alive.
     lows: Chunk<Shared, CHILDREN>,
     children: Chunk<Node, CHILDREN>,
 }
 
-/// What an insertion came to.
+/// The result of an insertion.
 enum Inserted {
     Replaced(Entry),
     Added,
-    /// Added, and what does not fit has to go right of it, with its low.
+    /// The entry was added and the node split. Holds the new right sibling and its lower bound.
     Split(Shared, Node),
 }
 
 impl Objects {
-    /// How many.
+    /// The number of entries.
     pub(crate) fn len(&self) -> usize {
         self.length
     }
 
-    /// What all of them take in a snapshot at most.
+    /// An upper bound on the size of all entries in a snapshot.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether there are none.
+    /// Whether there are no entries.
     pub(crate) fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// The one of this key.
+    /// The entry for a key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Entry> {
         let mut node = self.root.as_ref()?;
         loop {
@@ -78,7 +78,7 @@ impl Objects {
         }
     }
 
-    /// Adds one, or puts it in the place of the one of its key, which it answers.
+    /// Inserts an entry, and returns the one with the same key that it replaces.
     pub(crate) fn insert(&mut self, entry: Entry) -> Option<Entry> {
         self.bytes += weight(entry.key(), entry.value());
         let Some(root) = &mut self.root else {
@@ -101,9 +101,9 @@ impl Objects {
         None
     }
 
-    /// Takes away the one of this key.
+    /// Removes and returns the entry for a key.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Entry> {
-        // First, as nothing is copied for a key that is not there.
+        // Check first, so that no nodes are copied for an absent key.
         self.get(key)?;
         let removed = self.root.as_mut()?.remove(key)?;
         self.length -= 1;
@@ -119,22 +119,22 @@ impl Objects {
         Some(removed)
     }
 
-    /// All, in order.
+    /// All entries, in key order.
     pub(crate) fn iter(&self) -> Range<'_> {
         self.from(b"")
     }
 
-    /// Those of this key and greater ones, in order.
+    /// The entries with keys at or after `key`, in order.
     pub(crate) fn from(&self, key: &[u8]) -> Range<'_> {
         self.range(key, |entry| entry.key() < key)
     }
 
-    /// Those of greater keys, in order.
+    /// The entries with keys after `key`, in order.
     pub(crate) fn after(&self, key: &[u8]) -> Range<'_> {
         self.range(key, |entry| entry.key() <= key)
     }
 
-    /// Begins in the leaf of `key`, behind those for which `is_before` holds.
+    /// Starts in the leaf for `key`, after the entries for which `is_before` is true.
     fn range(&self, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> Range<'_> {
         let mut range = Range { right: Vec::new(), leaf: [].iter() };
         let mut next = self.root.as_ref();
@@ -167,7 +167,7 @@ impl FromIterator<Entry> for Objects {
 
 /// Entries in order.
 pub(crate) struct Range<'a> {
-    /// Right of where it is, from the root down.
+    /// The unvisited siblings to the right of the current position, for each level from the root down.
     right: Vec<slice::Iter<'a, Node>>,
     leaf: slice::Iter<'a, Entry>,
 }
@@ -190,7 +190,7 @@ impl<'a> Iterator for Range<'a> {
 }
 
 impl Node {
-    /// Of the entries or children that it may have, how many it has.
+    /// The node's number of entries or children, and its capacity.
     fn filled(&self) -> (usize, usize) {
         match self {
             Node::Leaf(leaf) => (leaf.len(), ENTRIES),
@@ -206,7 +206,8 @@ impl Node {
         match position(leaf, entry.key()) {
             Ok(at) => return Inserted::Replaced(std::mem::replace(&mut Arc::make_mut(leaf)[at], entry)),
             Err(at) if leaf.len() < ENTRIES => Arc::make_mut(leaf).insert(at, entry),
-            // Keys that ascend, or descend, leave full leaves behind. The low is such that the next of them comes to the new one.
+            // Split at the edge, so that ascending or descending inserts leave full leaves. The lower bound
+            // is chosen so that the next such key goes to the new leaf.
             Err(ENTRIES) => {
                 let low = right_after(leaf[ENTRIES - 1].key());
                 return Inserted::Split(low, Node::Leaf(Arc::new(Chunk::unit(entry))));
@@ -247,7 +248,7 @@ impl Node {
         }
     }
 
-    /// Takes in its right neighbour, which begins at `low`, and for which there is room.
+    /// Merges the right sibling, whose lower bound is `low`, into this node. There must be space for it.
     fn append(&mut self, low: Shared, right: Node) {
         match (self, right) {
             (Node::Leaf(left), Node::Leaf(right)) => Arc::make_mut(left).extend(right.iter().cloned()),
@@ -263,10 +264,11 @@ impl Node {
 }
 
 impl Branch {
-    /// The place of the child that `key` belongs to.
+    /// The index of the child that `key` belongs to.
     fn child_of(&self, key: &[u8]) -> usize {
         match self.lows.last() {
-            // Keys that ascend come here, a whole state's among them: looked at first, as each look is at memory elsewhere.
+            // Check the last child first: ascending inserts, such as loading a snapshot, go there, and each
+            // comparison reads a separate allocation.
             Some(low) if **low <= *key => self.lows.len(),
             _ => self.lows.partition_point(|low| **low <= *key),
         }
@@ -280,7 +282,7 @@ impl Branch {
         }
     }
 
-    /// Adds a child in a place that is not the first.
+    /// Inserts a child at `at`, which must not be zero.
     fn add(&mut self, at: usize, low: Shared, child: Node) -> Inserted {
         if self.children.len() < CHILDREN {
             self.lows.insert(at - 1, low);
@@ -302,7 +304,8 @@ impl Branch {
         Inserted::Split(between, Node::Branch(Arc::new(right)))
     }
 
-    /// Lets go of a child that has nothing left, and joins one that has little with a neighbour that has room for it and some more.
+    /// Removes the child if it is empty. If it is less than a quarter full, merges it with a sibling,
+    /// provided that the result is at most three quarters full.
     fn join(&mut self, at: usize) {
         let (length, most) = self.children[at].filled();
         if length == 0 {
@@ -323,8 +326,9 @@ impl Branch {
     }
 }
 
-/// Whether somebody's keys ascend up to this place, before those of somebody else: the two before it are the newest there are, and none behind
-/// it is as new. (Keys of one transaction, in whatever order, do not make it so, nor does one that came right before.)
+/// Whether an insert at `at` continues one writer's ascending keys, which precede another writer's keys. That
+/// is the case if the two entries before it are the newest, and all entries after it are older. Keys from one
+/// transaction, in any order, or a single recent key do not qualify.
 fn ascends(entries: &[Entry], at: usize) -> bool {
     let (before, behind) = entries.split_at(at);
     let [older @ .., last_but_one, last] = before else { return false };
@@ -334,13 +338,13 @@ fn ascends(entries: &[Entry], at: usize) -> bool {
         && behind.iter().all(|entry| entry.create_revision() < since)
 }
 
-/// The most that an entry of this key and value takes in a snapshot: both, their lengths and two revisions; and the key once more with its time to
-/// live, if it has one.
+/// An upper bound on an entry's size in a snapshot: the key and value, their lengths and two revisions, plus
+/// the key again with a possible TTL.
 pub(crate) fn weight(key: &[u8], value: &[u8]) -> u64 {
     (2 * key.len() + value.len() + 6 * 9) as u64
 }
 
-/// Where `key` is among entries, or where it would be.
+/// The index of `key` in `entries`, or the index at which to insert it.
 fn position(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
     match entries.last() {
         Some(last) if last.key() < key => Err(entries.len()),
@@ -348,7 +352,7 @@ fn position(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
     }
 }
 
-/// The least key that is greater.
+/// The smallest key that is greater than `key`.
 fn right_after(key: &[u8]) -> Shared {
     Shared::concat([key, &[0]])
 }

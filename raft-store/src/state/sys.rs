@@ -16,51 +16,53 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[cfg(not(miri))]
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
-/// Lengths of slots are multiples of this.
+/// Slot sizes are multiples of this many bytes, called a step.
 const STEP: usize = 4;
-/// The longest slot: fifteen fill a page. Longer bytes have an allocation each.
+/// The largest slot size; fifteen fill a page. Anything larger gets its own allocation.
 const LONGEST: usize = 544;
-/// A page begins at a multiple of its length, so that a slot's address says where.
+/// Pages are aligned to their size, so a slot's address identifies its page.
 const PAGE_BYTES: usize = 8 << 10;
-/// Pages that the kernel is asked for at once.
+/// The number of pages in an extent, which is mapped from the kernel at once.
 const PAGES: usize = u128::BITS as usize;
 
-/// Immutable bytes with a count of their owners. Cloning copies a pointer (beyond two million owners: the bytes).
+/// Immutable, reference-counted bytes. Cloning copies a pointer, or the bytes if there are over two million owners.
 pub(crate) struct Shared(NonNull<Head>);
 
-/// What lies before the bytes: in its lower bits how many they are, which never changes, and above how many own them.
+/// The header before the bytes: their length, which never changes, in the low bits, and the reference count above.
 #[repr(transparent)]
 struct Head(AtomicU32);
 
 const HEAD: usize = size_of::<Head>();
-/// Of a head, the bits of the length. All of them are set where the bytes have an allocation of their own: then their length lies behind the
-/// head in four bytes.
+/// The mask of the header's length bits. All are set if the bytes have their own allocation, and the length
+/// then follows the header in four bytes.
 const LENGTH: u32 = (1 << 10) - 1;
 const LONG_HEAD: usize = HEAD + size_of::<u32>();
-/// One owner.
+/// One reference in the header's count.
 const OWNER: u32 = LENGTH + 1;
-/// A head with so many owners, two millions, takes no further one. So it does not overflow while fewer threads than that clone at once.
+/// A header above this value, about two million owners, accepts no more. The count therefore cannot overflow
+/// unless that many threads clone at once.
 const CROWDED: u32 = u32::MAX / 2;
 
 const _: () = assert!(LONGEST - HEAD < LENGTH as usize, "lengths of slots fit into a head");
 const _: () = assert!(STEP >= align_of::<Head>() && STEP >= size_of::<u16>() && LONGEST.is_multiple_of(STEP));
 const _: () = assert!(PAGE_BYTES / STEP <= u16::MAX as usize, "a page's offsets have two bytes");
 
-// SAFETY: the bytes are written before the first owner exists and never again; the count is atomic; the memory goes back by way of a lock.
+// SAFETY: the bytes are written before the first owner exists and never again, the count is atomic, and the
+// memory is freed under a lock.
 unsafe impl Send for Shared {}
-// SAFETY: as above; a shared reference reads bytes and counts atomically.
+// SAFETY: as above. A shared reference only reads the bytes and updates the count atomically.
 unsafe impl Sync for Shared {}
 
 impl Shared {
-    /// These bytes, one part after the other. Panics beyond 4 GiB, which nothing that is stored reaches.
+    /// Concatenates the parts. Panics above 4 GiB, which no stored data reaches.
     pub(crate) fn concat<const PARTS: usize>(parts: [&[u8]; PARTS]) -> Shared {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let counted = u32::try_from(length).expect("a key and its value are far shorter than 4 GiB");
         let in_slot = HEAD + length <= LONGEST;
         let begin = if in_slot { HEAD } else { LONG_HEAD };
         let place = POOL.take(begin + length);
-        // SAFETY: `place` is ours alone, aligned to at least four, and has room for the head and so many bytes. All of them are
-        // written here, from parts that cannot overlap with what nobody else has.
+        // SAFETY: `place` is exclusively ours, aligned to at least four, and large enough for the header and
+        // `length` bytes. All of them are initialized here, and the parts cannot overlap a new allocation.
         unsafe {
             let head = place.cast::<Head>();
             head.write(Head(AtomicU32::new(OWNER | if in_slot { counted } else { LENGTH })));
@@ -82,14 +84,14 @@ impl Shared {
     }
 
     fn head(&self) -> &Head {
-        // SAFETY: the head was written in `concat` and lives as long as an owner does.
+        // SAFETY: the header was written in `concat` and lives as long as any owner.
         unsafe { self.0.as_ref() }
     }
 
-    /// How far behind the head's begin the bytes begin, and how many they are.
+    /// The offset of the bytes from the start of the header, and their length.
     fn span(&self) -> (usize, usize) {
         match self.head().0.load(Ordering::Relaxed) & LENGTH {
-            // SAFETY: `concat` wrote it there, and nobody does again.
+            // SAFETY: `concat` wrote the length there, and it is never written again.
             LENGTH => (LONG_HEAD, unsafe { self.0.cast::<u8>().add(HEAD).cast::<u32>().read() } as usize),
             length => (HEAD, length as usize),
         }
@@ -101,14 +103,15 @@ impl Deref for Shared {
 
     fn deref(&self) -> &[u8] {
         let (begin, length) = self.span();
-        // SAFETY: so many bytes are there in the same allocation, were written in `concat`, and are never written while an owner lives.
+        // SAFETY: these `length` bytes are in the same allocation, were initialized in `concat`, and are
+        // never written while an owner exists.
         unsafe { std::slice::from_raw_parts(self.0.cast::<u8>().add(begin).as_ptr(), length) }
     }
 }
 
 impl Clone for Shared {
     fn clone(&self) -> Shared {
-        // Relaxed is enough, as for `Arc`: who clones is an owner, so that nobody frees meanwhile.
+        // `Relaxed` is enough, as in `Arc`: the caller is an owner, so the memory cannot be freed meanwhile.
         if self.head().0.fetch_add(OWNER, Ordering::Relaxed) > CROWDED {
             self.head().0.fetch_sub(OWNER, Ordering::Relaxed);
             return Shared::concat([self]);
@@ -121,9 +124,9 @@ impl Drop for Shared {
     fn drop(&mut self) {
         let (begin, length) = self.span();
         if self.head().0.fetch_sub(OWNER, Ordering::Release) / OWNER == 1 {
-            // All that other owners read happens before this memory is used for something else.
+            // All reads by other owners must happen before the memory is reused.
             fence(Ordering::Acquire);
-            // SAFETY: it came from `take` with the same size, and nobody else holds a pointer to it any more.
+            // SAFETY: the memory came from `take` with the same size, and no other pointer to it remains.
             unsafe { POOL.give(self.0.cast(), begin + length) }
         }
     }
@@ -139,35 +142,37 @@ impl Eq for Shared {}
 
 static POOL: Pool = Pool::new();
 
-/// Slots of all lengths.
+/// The allocator for all slot sizes.
 struct Pool {
     classes: [Mutex<Class>; LONGEST / STEP],
     extents: Mutex<Extents>,
 }
 
-/// Slots of one length.
+/// A size class: the pages with slots of one size.
 struct Class {
-    /// Pages with room; the last one is used next.
+    /// Pages with a free slot. The last one is used next.
     roomy: Vec<NonNull<Page>>,
 }
 
-// SAFETY: pages belong to the class, and are reached under its lock only.
+// SAFETY: the class owns its pages, and they are accessed only under its lock.
 unsafe impl Send for Class {}
 
-/// What lies at the begin of a page. Offsets are in steps from there. Read and written under the lock of its class only.
+/// The header at the start of a page. Offsets are in steps from the page's start. It is accessed only under
+/// the lock of the page's class.
 #[repr(C)]
 struct Page {
-    /// The slot that was given back last, 0 for none; each such slot holds the offset of the one before in its first two bytes.
+    /// The head of the free list, or 0 if it is empty. Each free slot holds the offset of the next in its
+    /// first two bytes.
     free: u16,
-    /// From here on no slot was ever taken.
+    /// The offset of the first slot that has never been allocated.
     fresh: u16,
-    /// Slots that are taken.
+    /// The number of allocated slots.
     taken: u16,
     /// Its number within its extent.
     number: u16,
     /// Its extent's number.
     extent: u32,
-    /// Its place among the pages with room, `FULL` without any.
+    /// The page's index in `Class::roomy`, or `FULL` if it has no free slot.
     place: u32,
 }
 
@@ -185,29 +190,30 @@ const EXTENT: Layout = match Layout::from_size_align(EXTENT_BYTES, PAGE_BYTES) {
 /// Pages for all classes.
 struct Extents {
     all: Vec<Extent>,
-    /// Those of `all` that have an empty page, and those that are no more.
+    /// The indexes in `all` of extents with an empty page. `unused` lists those that have been unmapped.
     roomy: Vec<u32>,
     unused: Vec<u32>,
 }
 
-/// Pages that the kernel gave at once.
+/// A block of pages mapped from the kernel at once.
 struct Extent {
     begin: NonNull<u8>,
     /// A bit for each page that is empty.
     empty: u128,
-    /// Its place among those with an empty page, `FULL` without any.
+    /// The extent's index in `Extents::roomy`, or `FULL` if it has no empty page.
     place: u32,
 }
 
-// SAFETY: an extent belongs to `Extents`, its empty pages are reached under the lock of that, and the others by way of their class.
+// SAFETY: `Extents` owns the extents. Their empty pages are accessed under its lock, and the other pages
+// through their class.
 unsafe impl Send for Extents {}
 
-/// The steps that a slot of so many bytes takes, a head at least; none if they are too many for one.
+/// The slot size, in steps, for `size` bytes, which must be at least a header. `None` if it is too large for a slot.
 fn steps(size: usize) -> Option<usize> {
     (size <= LONGEST).then(|| size.div_ceil(STEP))
 }
 
-/// The layout of bytes that are too many for a slot.
+/// The layout of an allocation that is too large for a slot.
 fn alone(size: usize) -> Layout {
     Layout::from_size_align(size, align_of::<u64>()).expect("no more than 4 GiB and a head")
 }
@@ -218,12 +224,13 @@ fn allocated(layout: Layout) -> NonNull<u8> {
     NonNull::new(made).unwrap_or_else(|| handle_alloc_error(layout))
 }
 
-/// Memory of an extent, of the kernel's own: an allocator keeps blocks of this length once a longer one was given back to it (glibc's
-/// threshold for `mmap` moves), between others that keep them from going back to the system.
+/// Maps an extent directly from the kernel. Once a larger block has been freed, glibc raises its `mmap` threshold and
+/// puts blocks of this size on the heap, where their neighbours keep them from being returned to the system.
 #[cfg(not(miri))]
 fn mapped() -> NonNull<u8> {
     let all = EXTENT_BYTES + PAGE_BYTES;
-    // SAFETY: a new private mapping without an address is nobody else's; what is cut off it is in it, and was not used.
+    // SAFETY: a new private mapping without a fixed address aliases nothing. The trimmed ends lie within it
+    // and are unused.
     unsafe {
         let protection = ProtFlags::READ | ProtFlags::WRITE;
         let Ok(made) = mmap_anonymous(std::ptr::null_mut(), all, protection, MapFlags::PRIVATE) else {
@@ -233,7 +240,7 @@ fn mapped() -> NonNull<u8> {
         let begin = made.cast::<u8>().add(before);
         let ends = [(made.cast::<u8>(), before), (begin.add(EXTENT_BYTES), PAGE_BYTES - before)];
         for (end, length) in ends.into_iter().filter(|(_, length)| *length > 0) {
-            // What cannot be cut off (too many mappings) is not lost: it is never touched, and so takes no memory.
+            // If trimming fails (too many mappings), the excess is never touched, so it uses no memory.
             let _ = munmap(end.cast(), length);
         }
         NonNull::new(begin).unwrap_or_else(|| handle_alloc_error(EXTENT))
@@ -242,10 +249,11 @@ fn mapped() -> NonNull<u8> {
 
 /// # Safety
 ///
-/// `begin` is from `mapped`, was not given back since, and nothing in it is used any more.
+/// `begin` must come from `mapped` and not have been unmapped, and nothing in the extent may still be in use.
 #[cfg(not(miri))]
 unsafe fn unmap(begin: NonNull<u8>) {
-    // SAFETY: what the caller promises. Where it cannot be unmapped (too many mappings) addresses stay, and no memory.
+    // SAFETY: guaranteed by the caller. If unmapping fails (too many mappings), the addresses stay reserved
+    // but the memory is released.
     unsafe {
         if munmap(begin.as_ptr().cast(), EXTENT_BYTES).is_err() {
             let _ = madvise(begin.as_ptr().cast(), EXTENT_BYTES, Advice::LinuxDontNeed);
@@ -253,7 +261,7 @@ unsafe fn unmap(begin: NonNull<u8>) {
     }
 }
 
-/// Miri knows no mappings.
+/// Uses the global allocator, because Miri does not support these mappings.
 #[cfg(miri)]
 fn mapped() -> NonNull<u8> {
     allocated(EXTENT)
@@ -264,12 +272,12 @@ fn mapped() -> NonNull<u8> {
 /// As above.
 #[cfg(miri)]
 unsafe fn unmap(begin: NonNull<u8>) {
-    // SAFETY: what the caller promises; it was allocated with this layout.
+    // SAFETY: guaranteed by the caller. The extent was allocated with this layout.
     unsafe { dealloc(begin.as_ptr(), EXTENT) }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics between two writes of what the locks here guard.
+    // Poisoning can be ignored, because nothing panics partway through an update of the guarded data.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -281,7 +289,7 @@ impl Pool {
         }
     }
 
-    /// Memory for so many bytes, aligned to four, and not written.
+    /// Allocates `size` uninitialized bytes, aligned to four.
     fn take(&self, size: usize) -> NonNull<u8> {
         match steps(size) {
             Some(steps) => locked(&self.classes[steps - 1]).take(steps, &self.extents),
@@ -291,10 +299,11 @@ impl Pool {
 
     /// # Safety
     ///
-    /// `place` is from `take` of this pool with this size, was not given back since, and is not used any more.
+    /// `place` must come from this pool's `take` with the same size, must not have been freed, and must not
+    /// be used again.
     unsafe fn give(&self, place: NonNull<u8>, size: usize) {
         match steps(size) {
-            // SAFETY: what the caller promises.
+            // SAFETY: guaranteed by the caller.
             Some(steps) => unsafe { locked(&self.classes[steps - 1]).give(place, &self.extents) },
             // SAFETY: it was allocated with this layout in `take`.
             None => unsafe { dealloc(place.as_ptr(), alone(size)) },
@@ -312,8 +321,8 @@ impl Class {
                 page
             }
         };
-        // SAFETY: a page of this class, under its lock, with room: either `free` names a slot that was given back, or a whole one
-        // begins at `fresh`. Both lie within the page, all of which `page` may reach.
+        // SAFETY: the page belongs to this class, whose lock is held, and has space: either `free` is a freed slot, or
+        // a whole slot starts at `fresh`. Both lie within the page, and `page` is valid for all of it.
         unsafe {
             let fields = &mut *page.as_ptr();
             let slot = if fields.free == 0 {
@@ -336,11 +345,11 @@ impl Class {
 
     /// # Safety
     ///
-    /// `slot` is from `take` of this class, was not given back since, and is not used any more.
+    /// `slot` must come from this class's `take`, must not have been freed, and must not be used again.
     unsafe fn give(&mut self, slot: NonNull<u8>, extents: &Mutex<Extents>) {
         let within = slot.as_ptr().addr() % PAGE_BYTES;
-        // SAFETY: a page begins at a multiple of its length, so that the slot's begins `within` bytes before it, in the same
-        // allocation. Its fields are reached under the lock of its class; the slot's bytes are nobody's, and hold two at least.
+        // SAFETY: pages are aligned to their size, so the slot's page starts `within` bytes before it, in the same
+        // allocation. Its header is accessed under the class's lock. The slot is unused and has at least two bytes.
         unsafe {
             let page = slot.sub(within).cast::<Page>();
             let fields = &mut *page.as_ptr();
@@ -364,20 +373,20 @@ impl Class {
 }
 
 impl Extents {
-    /// An empty page, to be the only one with room of its class.
+    /// Allocates an empty page, for a class that has no other page with a free slot.
     fn take(&mut self) -> NonNull<Page> {
         let number = self.roomy.last().copied().unwrap_or_else(|| self.begin());
         let extent = &mut self.all[number as usize];
         let page = extent.empty.trailing_zeros() as u16;
         extent.empty &= extent.empty - 1;
-        // SAFETY: one of an extent's pages, which nobody has.
+        // SAFETY: the offset is that of an unused page within the extent.
         let begin = unsafe { extent.begin.add(PAGE_BYTES * usize::from(page)).cast::<Page>() };
         if extent.empty == 0 {
             extent.place = FULL;
             self.roomy.pop();
         }
         let fields = Page { free: 0, fresh: FIRST, taken: 0, number: page, extent: number, place: 0 };
-        // SAFETY: as above; a page's begin is aligned for its fields.
+        // SAFETY: as above. The start of a page is aligned for its header.
         unsafe { begin.write(fields) };
         begin
     }
@@ -400,9 +409,9 @@ impl Extents {
 
     /// # Safety
     ///
-    /// `page` is from `take` of these extents, was not given back since, and is not used any more.
+    /// `page` must come from `take` on these extents, must not have been freed, and must not be used again.
     unsafe fn give(&mut self, page: NonNull<Page>) {
-        // SAFETY: what the caller promises: its fields are still what `take` wrote.
+        // SAFETY: guaranteed by the caller. These fields still hold what `take` wrote.
         let (number, page) = unsafe { (page.as_ref().extent, page.as_ref().number) };
         let extent = &mut self.all[number as usize];
         extent.empty |= 1 << page;
@@ -410,7 +419,7 @@ impl Extents {
             extent.place = self.roomy.len() as u32;
             self.roomy.push(number);
         }
-        // One that is empty stays while no other has room.
+        // Unmap an empty extent, unless no other extent has an empty page.
         if extent.empty == u128::MAX && self.roomy.len() > 1 {
             let (begin, place) = (extent.begin, extent.place);
             self.roomy.swap_remove(place as usize);
@@ -418,7 +427,7 @@ impl Extents {
                 self.all[*moved as usize].place = place;
             }
             self.unused.push(number);
-            // SAFETY: it was mapped in `begin`, and all of its pages were given back.
+            // SAFETY: the extent was mapped in `begin`, and all of its pages have been freed.
             unsafe { unmap(begin) };
         }
     }
@@ -432,7 +441,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
-    /// Bytes that say by themselves what they should be.
+    /// Bytes with a pattern that `is_whole` can verify.
     fn made(length: usize, seed: u8) -> Shared {
         let bytes: Vec<u8> = (0..length).map(|at| seed.wrapping_add(at as u8)).collect();
         let (one, other) = bytes.split_at(length / 3);
@@ -443,7 +452,7 @@ mod tests {
         shared.len() == length && (0..length).all(|at| shared[at] == seed.wrapping_add(at as u8))
     }
 
-    /// Random lengths, some of them too long for a slot, given back in any order.
+    /// Allocates random lengths, some too large for a slot, and frees them in random order.
     fn churn(seed: u64, turns: usize) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut kept: Vec<(Shared, usize, u8)> = Vec::new();
@@ -500,7 +509,7 @@ mod tests {
         assert!(threads.into_iter().all(|thread| thread.join().unwrap()));
     }
 
-    /// Pages that are not empty, and extents that there are.
+    /// The number of pages in use, and the number of mapped extents.
     fn held(pool: &Pool) -> (usize, usize) {
         let extents = locked(&pool.extents);
         let count = extents.all.len() - extents.unused.len();
@@ -514,13 +523,13 @@ mod tests {
     }
 
     fn give_all(pool: &Pool, slots: impl IntoIterator<Item = NonNull<u8>>, size: usize) {
-        // SAFETY: tests give each slot back once, with its size.
+        // SAFETY: the tests free each slot once, with its original size.
         slots.into_iter().for_each(|slot| unsafe { pool.give(slot, size) });
     }
 
     #[test]
     fn pages_are_filled_and_what_is_empty_serves_other_lengths_and_goes() {
-        // As the real one it lives for good, with the extent that it keeps.
+        // Static like the real pool, because it never unmaps its last extent.
         static OWN: Pool = Pool::new();
         let (pool, size, other) = (&OWN, 320, 100);
         let per_page = (PAGE_BYTES - STEP * usize::from(FIRST)) / size;
@@ -531,7 +540,7 @@ mod tests {
         give_all(pool, one, size);
         slots.push(pool.take(size));
         assert_eq!(held(pool), (full, 2), "the slot that was given back is taken again");
-        // All but one of each page go: none is empty. Then all of every other page go.
+        // Free all but one slot of each page, so that none is empty. Then empty every other page.
         let (stay, go): (Vec<_>, Vec<_>) =
             slots.into_iter().enumerate().partition(|(at, _)| at % per_page == 0);
         give_all(pool, go.into_iter().map(|(_, slot)| slot), size);
@@ -540,7 +549,7 @@ mod tests {
             stay.into_iter().partition(|(at, _)| (at / per_page).is_multiple_of(2));
         give_all(pool, go.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(held(pool), (full / 2, 2));
-        // Another length has them, and what is left of the first its own.
+        // Another size class reuses the empty pages, and the first one refills its remaining pages.
         let others = taken(pool, full / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other), other);
         let again = taken(pool, full / 2 * (per_page - 1), size);
         assert_eq!(held(pool), (full, 2));

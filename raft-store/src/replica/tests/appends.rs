@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A leader that alone votes, and a peer of which it knows what it has.
+/// A leader that is the sole voter, with one learner whose position it knows.
 fn with_a_follower() -> Replica<MemDisk> {
     let mut replica = leader(MemberChange::AddLearner(PEER));
     acknowledges(&mut replica, 1);
@@ -11,13 +11,13 @@ fn with_a_follower() -> Replica<MemDisk> {
     replica
 }
 
-/// The peer has all up to `index`; the appends that it is sent then.
+/// The peer acknowledges `index`. Returns the appends that are sent in response.
 fn acknowledges(replica: &mut Replica<MemDisk>, index: u64) -> Vec<Message> {
     let effects = says(replica, MessageType::MsgAppendResponse, Message { index, ..Message::default() });
     sent(&effects, MessageType::MsgAppend)
 }
 
-/// Commands whose values have these lengths, in one round; the appends that leave.
+/// Proposes values of these lengths in one round, and returns the appends that are sent.
 fn writes(replica: &mut Replica<MemDisk>, lengths: &[usize]) -> Vec<Message> {
     for (id, length) in (2_000..).zip(lengths) {
         let command = put("k", *length);
@@ -47,7 +47,7 @@ fn an_append_carries_no_more_bytes_of_entries_than_it_may() {
         assert!(bytes(append) <= limits::APPEND_BYTES, "{} bytes in one append", bytes(append));
         assert!(append.entries.len() > 1, "as many as fit");
     }
-    // What is longer than that goes alone.
+    // An entry that exceeds the limit is sent alone.
     let long = writes(&mut replica, &[limits::VALUE_BYTES]);
     let before = replica.status().last_index - 1;
     let rest = acknowledges(&mut replica, before);
@@ -62,7 +62,7 @@ fn so_many_appends_are_on_their_way_to_one_follower_and_no_more() {
     let appends: Vec<Message> = (0..rounds).flat_map(|_| writes(&mut replica, &[100])).collect();
     let with_entries = appends.iter().filter(|append| !append.entries.is_empty()).count();
     assert_eq!(with_entries, limits::INFLIGHT_APPENDS);
-    // The first of them has arrived: there is room for one.
+    // The first append is acknowledged, which allows one more.
     let next = acknowledges(&mut replica, before + 1);
     assert_eq!(next.iter().filter(|append| !append.entries.is_empty()).count(), 1);
     assert_eq!(entries(&next), 20, "with all that waited");

@@ -21,7 +21,8 @@ fn of(numbers: impl IntoIterator<Item = u64>) -> Objects {
     numbers.into_iter().zip(1..).map(|(number, revision)| entry(&key(number), revision)).collect()
 }
 
-/// Looks at every node: its lows part its children, it is as deep as its neighbours, and nothing is empty. Answers depth, entries and leaves.
+/// Checks that in every node the bounds separate the children, siblings have equal depth, and nothing is
+/// empty. Returns the depth and the numbers of entries and leaves.
 fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) {
     match node {
         Node::Leaf(leaf) => {
@@ -49,7 +50,7 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
     }
 }
 
-/// Looks at all of it; answers how many leaves there are.
+/// Checks the whole tree, and returns the number of leaves.
 fn leaves(objects: &Objects) -> usize {
     let Some(root) = &objects.root else {
         assert_eq!(objects.length, 0);
@@ -74,7 +75,7 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
         let (mut objects, mut model) = (Objects::default(), BTreeMap::new());
         let mut earlier: Vec<(Objects, BTreeMap<Vec<u8>, u64>)> = Vec::new();
         for step in 0..20_000u64 {
-            // It grows for a while, then shrinks, to nothing at the end.
+            // The tree alternately grows and shrinks, and only shrinks at the end.
             let grows = step % 5_000 < 2_500 && step < 15_000;
             let one = key(rng.random_range(0..3_000));
             if rng.random_bool(if grows { 0.9 } else { 0.1 }) {
@@ -103,7 +104,7 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
             leaves(&objects);
         }
         assert!(objects.is_empty() && objects.root.is_none());
-        // Versions from before are as they were.
+        // Earlier versions are unchanged.
         earlier.iter().for_each(|(objects, model)| same(objects, model));
     }
 }
@@ -114,7 +115,7 @@ fn keys_that_ascend_or_descend_leave_full_leaves_behind_and_those_in_no_order_mo
     let full = MANY as usize / ENTRIES;
     assert_eq!(leaves(&of(0..MANY)), full);
     assert_eq!(leaves(&of((0..MANY).rev())), full);
-    // Many writers, each of whose own keys ascend.
+    // Many writers, each with ascending keys.
     let turns = (0..MANY / 50).flat_map(|turn| (0..50).map(move |writer| writer * 10_000 + turn));
     let by_turns = leaves(&of(turns));
     assert!(by_turns < full * 5 / 4, "{by_turns} leaves, {full} when all are full");
@@ -129,7 +130,7 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
     let mut rng = SmallRng::seed_from_u64(1);
     let mut shuffled: Vec<u64> = (0..40_000).collect();
     shuffled.shuffle(&mut rng);
-    // Many keys in no order, and two neighbours at a time.
+    // Two cases: one transaction with many keys in random order, and transactions of two adjacent keys each.
     let many = shuffled.iter().map(|number| (*number, 1));
     let pairs = (1..).zip(shuffled.iter().filter(|number| **number < 20_000));
     let pairs = pairs.flat_map(|(revision, number)| [2 * number, 2 * number + 1].map(|key| (key, revision)));
@@ -144,7 +145,7 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
 fn keys_that_come_from_both_sides_of_a_border_need_no_leaf_each() {
     let mut objects = of(0..ENTRIES as u64);
     let last = key(ENTRIES as u64 - 1);
-    // Each right after the last key of the full leaf, and before all others after it.
+    // Each key sorts directly after the last key of the full leaf, and before those inserted earlier.
     for number in (0..1_000u64).rev() {
         let between = [last.as_slice(), format!("/{number:06}").as_bytes()].concat();
         objects.insert(entry(&between, number));

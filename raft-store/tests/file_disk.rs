@@ -104,7 +104,7 @@ fn an_empty_directory_is_not_opened_and_a_full_one_not_made_anew() {
     assert!(matches!(Replica::open(open(), other), Err(OpenError::OtherCluster { .. })));
 }
 
-/// Figures, not facts: `cargo test --release -p raft-store --test file_disk -- --ignored --nocapture`.
+/// A measurement, not a test: `cargo test --release -p raft-store --test file_disk -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 #[allow(clippy::disallowed_methods)]

@@ -10,39 +10,40 @@ use raft_store::{MemberChange, NodeId, Replica, View};
 
 use crate::world::{ENVELOPE, World};
 
-/// A joint state is left within this, while one leader and a majority of both sets of voters are well and reach each other.
+/// A joint configuration must end within this time, provided that one leader and a majority of both voter
+/// sets are healthy and connected.
 const JOINT_MS: u64 = 3_000;
-/// Fewer voters than this survive no death.
+/// Fewer voters than this cannot tolerate a failure.
 const SAFE: usize = 3;
-/// The first field of a message, its kind, and the kind that brings entries.
+/// The first bytes of an encoded append: the tag of the message type field, and its value.
 const APPEND: [u8; 2] = [0x08, MessageType::MsgAppend as u8];
 
 #[derive(Default)]
 pub struct Changes {
     /// The last entry that is known to be committed.
     committed: u64,
-    /// Changes of members in each leader's log that are not known to be committed, by term.
+    /// The indexes of membership changes that are not known to be committed, by the leader's term.
     open: BTreeMap<u64, BTreeSet<u64>>,
-    /// Whose leaving the voters somebody asked for.
+    /// The voters whose removal or demotion was explicitly requested.
     asked: BTreeSet<NodeId>,
-    /// The voters after the newest entry that anybody has applied, and its index.
+    /// The highest index that any node has applied, and the voters at that index.
     voters: (u64, Vec<NodeId>),
-    /// Since when a leader, in a term, and enough voters could have left the joint state that the newest members are in.
+    /// The leader and term that could end the current joint configuration, and since when.
     could_leave: Option<(u64, u64, u64)>,
-    /// How long it took at most.
+    /// The longest time for which a joint configuration could have been ended but was not.
     pub longest_joint_ms: u64,
 }
 
 impl Changes {
-    /// Somebody asks for these, not the autopilot.
+    /// Records changes that were requested explicitly, not by the autopilot.
     pub fn ask(&mut self, changes: &[MemberChange]) {
         let leaves = |change: &&MemberChange| !matches!(change, MemberChange::AddVoter(_));
         self.asked.extend(changes.iter().filter(leaves).map(MemberChange::node));
     }
 
-    /// At most one change of members is not committed, in the log of each leader.
+    /// Checks that each leader's log has at most one uncommitted membership change.
     pub fn sent(&mut self, bytes: &[u8]) {
-        // The version of raft's envelope.
+        // Envelope version 1 holds a Raft message.
         if bytes[0] != 1 || !bytes[ENVELOPE..].starts_with(&APPEND) {
             return;
         }
@@ -56,7 +57,7 @@ impl Changes {
         assert!(open.len() <= 1, "C6: changes of members at {open:?}, committed is {}", self.committed);
     }
 
-    /// Three voters become fewer only if somebody asked for that, or fewer than three machines are left in the cluster.
+    /// Checks that three voters shrink to fewer only on request, or if fewer than three nodes remain in the cluster.
     fn applied(&mut self, view: &View, machines: usize) {
         let ((newest, before), members) = (&self.voters, view.members());
         let (index, _) = view.applied();
@@ -76,14 +77,14 @@ impl Changes {
     }
 }
 
-/// A replica has applied what this view shows.
+/// Checks a view that a replica has just applied.
 pub fn applied(world: &mut World, view: &View) {
-    // Who is broken for good was removed by an operator.
+    // Permanently broken nodes count as removed by an operator.
     let machines = world.nodes.values().filter(|node| !node.broken).count();
     world.checks.membership.applied(view, machines);
 }
 
-/// Whether a joint state lasts longer than it may.
+/// Checks that a joint configuration does not last too long.
 pub fn look(world: &mut World) {
     let since = could_leave(world).map(|(leader, term)| match world.checks.membership.could_leave {
         Some((before, at, since)) if (before, at) == (leader, term) => (leader, term, since),
@@ -101,7 +102,7 @@ pub fn look(world: &mut World) {
     }
 }
 
-/// Who leads, if the members are joint and a majority of both sets could end that.
+/// The leader and its term, if the configuration is joint and a majority of both voter sets is able to end it.
 fn could_leave(world: &World) -> Option<(u64, u64)> {
     let members = &world.checks.members;
     if !members.is_joint() {

@@ -14,16 +14,17 @@ use rand::Rng;
 use crate::harm::{Mix, SLOTS, change_members};
 use crate::world::{Event, World};
 
-/// Virtual time of the first part, if the environment does not say otherwise.
+/// The default virtual duration of the first phase. The environment can override it.
 const CHAOS_MS: u64 = 60_000;
 const HEAL_MS: u64 = 20_000;
-/// Then keys with a time to live go within this: 3 s, by whoever leads now, looked at every second.
+/// After healing, keys with a TTL must expire within this time. The current leader counts up to 3 s, and
+/// checks once a second.
 const GONE_MS: u64 = 10_000;
 
 pub fn run(seed: u64, chaos_ms: u64) -> World {
     let mut world = World::of_binaries(seed, SLOTS, older_binaries(seed));
     world.run_until(2_000, |w| w.leader().is_some());
-    // The others observe.
+    // The other nodes are observers.
     world.grow(&[2, 3], &[]);
     world.at(world.now, Event::Client);
     let mix = Mix::draw(&mut world);
@@ -41,14 +42,15 @@ pub fn run(seed: u64, chaos_ms: u64) -> World {
     world
 }
 
-/// In every third run the first machine and some others begin with an older binary; each is upgraded at its second restart.
+/// In every third run, the first node and some others start with an older binary. Each is upgraded at its
+/// second restart.
 fn older_binaries(seed: u64) -> BTreeMap<u64, Version> {
     let is_old = |id: &u64| seed.is_multiple_of(3) && (id % 2 == 1 || seed.is_multiple_of(2));
     (1..=SLOTS).filter(is_old).map(|id| (id, version::OLDEST)).collect()
 }
 
-/// L1: the rest of the cluster goes on as badly as it may. A change of members that was under
-/// way may make that majority too small; then another one is healed.
+/// L1: heals only a quorum (the core), while the other nodes stay faulty. If a membership change in progress
+/// makes that quorum insufficient, another one is healed.
 fn heal_a_core(world: &mut World) {
     for _ in 0..5 {
         let members = world.members();
@@ -63,7 +65,7 @@ fn heal_a_core(world: &mut World) {
 
 fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
     let members = world.members();
-    // What a machine that is down has applied is not known: it comes back now, if it can.
+    // Restart the voters that can be restarted, because the applied state of a stopped node is unknown.
     for id in members.voters.iter().chain(&members.voters_outgoing).map(|id| id.0) {
         if world.nodes.get(&id).is_some_and(|node| !node.broken) {
             world.revive(id);
@@ -76,14 +78,15 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
         ids.dedup();
         ids
     };
-    // As few as make a majority of all sets: take away while it stays one.
+    // Find a minimal majority of all voter sets, by removing nodes for as long as it remains one.
     let is_quorum = |sets: &[Vec<NodeId>], core: &[u64]| {
         let wins = |set: &Vec<NodeId>| set.iter().filter(|id| core.contains(&id.0)).count() * 2 > set.len();
         sets.iter().all(|set| set.is_empty() || wins(set))
     };
     let mut sets = vec![members.voters.clone(), members.voters_outgoing.clone()];
-    // raft counts by the members that a replica has applied. Who has not heard yet that a joint state ended still asks both sets, and who holds
-    // all that is committed, but does not know that the last change is, asks those before it.
+    // Raft computes quorums from the membership that a replica has applied. A replica that has not seen the
+    // end of a joint configuration still needs both sets. One that has all committed entries, but does not
+    // know that the last change is committed, uses the previous voters.
     let views = world.nodes.values().filter_map(|node| node.replica.as_ref()).map(Replica::view);
     let newest = views.map(|view| view.applied().0).max().unwrap_or_default();
     for id in among(&sets) {
@@ -115,7 +118,8 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
     (core, got_on)
 }
 
-/// Once healed: a leader, all requests answered, nothing joint, all members equal, the lost ones replaced.
+/// Heals everything. Then there must be a leader, all requests must complete, no joint configuration may
+/// remain, all nodes must be equal, and lost nodes must be replaced.
 fn heal_all(world: &mut World) {
     world.heal();
     world.clients.stopping = true;
@@ -144,7 +148,7 @@ fn all_times_are_over(world: &World) -> bool {
     world.leader().is_some_and(|leader| crate::times::left(&world.view(leader)).is_empty())
 }
 
-/// No member is broken, and every machine that is not is a member.
+/// Whether there is a leader, and none of its voters or learners is broken.
 fn whole(world: &World) -> bool {
     let Some(leader) = world.leader() else { return false };
     let members = world.view(leader).members().clone();
@@ -165,7 +169,7 @@ fn converged(world: &World) -> bool {
     world.clients.open() == 0 && equal && settled && !members.is_joint() && whole(world)
 }
 
-/// C7: not only the hashes of what was applied, also what came of it, whether by log or by snapshot.
+/// C7: compares the states themselves, not just their hashes, whether they came from the log or a snapshot.
 fn contents_are_equal(world: &World, leader: u64) {
     let first = world.view(leader);
     for id in world.nodes.iter().filter(|(_, node)| !node.broken).map(|(id, _)| id) {
@@ -186,7 +190,7 @@ fn states(world: &World) -> String {
     world.nodes.keys().map(status).collect::<Vec<_>>().join("\n")
 }
 
-/// What many runs did.
+/// Statistics of many runs.
 #[derive(Default)]
 struct Report {
     runs: u64,
@@ -260,7 +264,7 @@ fn clock() -> std::time::Instant {
 const DEATH: &str = "death before ";
 const GIVEN_UP: &str = "hot key whose search for an order was given up";
 
-/// The steps at which a disk may fail: all that 1,000 seeds have come to.
+/// The disk operations at which a failure can be injected: all that 1,000 seeds have reached.
 const FAILPOINTS: [&str; 28] = [
     "anything more on a full disk",
     "creation fed.new",
@@ -292,7 +296,7 @@ const FAILPOINTS: [&str; 28] = [
     "writing snap.new",
 ];
 
-/// Runs the seeds on so many threads. Each `twice`-th is run again, and must take the same way.
+/// Runs the seeds on `threads` threads. Every `twice`-th seed is run again, and must produce the same trace.
 fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
     let began = clock();
     let (next, report) = (AtomicU64::new(seeds.start), Mutex::new(Report::default()));
@@ -330,7 +334,7 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
     assert!(runs < 20 || rare > 2 * report.runs, "the runs do too little");
 }
 
-/// A failure on one thread ends the others after their run.
+/// Stops the other threads after their current run if one thread fails.
 struct StopAll<'a> {
     next: &'a AtomicU64,
     end: u64,
@@ -344,7 +348,7 @@ impl Drop for StopAll<'_> {
     }
 }
 
-/// A run that says how to repeat it when it fails.
+/// Runs one seed, and prints how to reproduce it if it fails.
 fn one(seed: u64, chaos_ms: u64) -> World {
     struct Say(u64, u64);
     impl Drop for Say {
@@ -370,9 +374,9 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// `.ci/run long` has fresh ones, and fifteen times as many.
+/// Seeds per test. `.ci/run long` runs fresh seeds, and fifteen times as many.
 const QUARTER: u64 = 25;
-/// Of 100 seeds ten are run twice.
+/// Every tenth seed is run twice.
 const TWICE: u64 = 10;
 
 #[test]
@@ -409,7 +413,8 @@ fn as_many_seeds_as_asked_for() {
     sweep(seeds, number("SKEIN_SIM_SECONDS", CHAOS_MS / 1_000) * 1_000, TWICE, cores());
 }
 
-/// `make sim-long HOURS=…`: fresh seeds until the time is over or one fails. Begins where no earlier run began.
+/// `make sim-long HOURS=…`: runs fresh seeds until the time is up or one fails. The first seed is derived
+/// from the current time, so each invocation starts at a new one.
 #[test]
 #[ignore = "hours: make sim-long"]
 fn for_hours() {

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use crate::changes::Changes;
 use raft_store::{Change, Effect, Entry, Key, Members, NodeId, Revision, Role, Status, View};
 
-/// A leader that votes in no set of its own members may say so only for this long.
+/// How long a node may report itself as the leader while it is not a voter in its own membership.
 const LEADS_WITHOUT_VOTE_MS: u64 = 2_000;
-/// A status in which nothing seems to have changed is looked at this often.
+/// How often a node's status is checked when nothing seems to have changed.
 const LOOK_MS: u64 = 200;
 
 #[derive(Default)]
@@ -23,14 +23,14 @@ pub struct Checks {
     voteless: BTreeMap<NodeId, u64>,
     looked: BTreeMap<NodeId, u64>,
     epoch_written: u64,
-    /// The members that each node had applied last.
+    /// The membership that each node applied last.
     held: BTreeMap<NodeId, Members>,
-    /// Commit index and applied index of each process that runs.
+    /// The commit index and applied index of each running process.
     places: BTreeMap<NodeId, (u64, u64)>,
-    /// How members change.
+    /// The checker for membership changes.
     pub membership: Changes,
     newest: u64,
-    /// The members after the newest entry that anybody has applied.
+    /// The membership at the highest index that any node has applied.
     pub members: Members,
 }
 
@@ -49,7 +49,7 @@ impl Checks {
         assert_eq!(known, candidate, "C4: {node} voted twice in term {term}");
     }
 
-    /// Whether a node's status may have changed: something was applied, a role taken, or some time has passed.
+    /// Whether to check a node's status: it applied entries, its role changed, or enough time has passed.
     pub fn is_due(&mut self, node: NodeId, effects: &[Effect], now: u64) -> bool {
         let looked = self.looked.entry(node).or_default();
         let tells = |effect: &Effect| matches!(effect, Effect::Applied { .. } | Effect::RoleChanged { .. });
@@ -60,7 +60,7 @@ impl Checks {
         due
     }
 
-    /// Its next process begins at what its disk knows to be committed.
+    /// Forgets a dead process's state. The next one restarts from the commit index on its disk.
     pub fn died(&mut self, node: NodeId) {
         self.places.remove(&node);
         self.held.remove(&node);
@@ -70,7 +70,8 @@ impl Checks {
         self.held.get(&node)
     }
 
-    /// C4: a term that was shown never goes back, nor do commit and applied index while a process runs. C6: who lost its vote does not go on leading.
+    /// C4: a reported term never decreases, nor do the commit and applied indexes while a process runs. C6: a
+    /// leader that loses its vote steps down.
     pub fn status(&mut self, node: NodeId, status: &Status, now: u64) {
         let before = self.terms.insert(node, status.term).unwrap_or(0);
         assert!(status.term >= before, "C4: {node} went from term {before} back to {}", status.term);
@@ -88,7 +89,8 @@ impl Checks {
         }
     }
 
-    /// C2: equal applied index, equal state. A4: watchers see every revision once, whole, and all see the same.
+    /// C2: replicas at the same applied index have the same state. A4: watchers see every revision once and
+    /// in full, and all see the same changes.
     pub fn applied(&mut self, node: NodeId, view: &View) {
         let (index, _) = view.applied();
         if index > self.newest {
@@ -116,7 +118,7 @@ impl Checks {
         }
         self.watched.insert(node, view.revision());
         let Ok(changes) = view.changes(last) else {
-            // The history has moved on: whoever watches here lists anew.
+            // The history was compacted, so a watcher on this node would list again.
             return assert!(view.floor() > last, "A4: {node} calls revision {last} compacted");
         };
         let mut changes = changes.peekable();
@@ -141,7 +143,7 @@ impl Checks {
         assert_eq!(expected, view.revision().0 + 1, "A4: {node}'s watch ends early");
     }
 
-    /// A leader's decisions are of its own epoch: none of an older one takes effect after one of a newer.
+    /// Checks that no leader's decision takes effect after a decision from a newer epoch.
     fn epochs_in(&mut self, changes: &[(Key, Option<Entry>)]) {
         for (key, after) in changes {
             if let Some(entry) = after
@@ -154,14 +156,14 @@ impl Checks {
         }
     }
 
-    /// All changes that anybody watched.
+    /// All changes that any watcher saw.
     pub fn changes(&self) -> impl Iterator<Item = (Revision, &Key, Option<&Entry>)> {
         let each =
             self.changes.iter().flat_map(|(revision, all)| all.iter().map(move |one| (*revision, one)));
         each.map(|(revision, (key, after))| (revision, key, after.as_ref()))
     }
 
-    /// The keys that changed at a revision, if anybody watched it.
+    /// The keys that changed at a revision, if any watcher saw it.
     pub fn changed_at(&self, revision: Revision) -> Option<Vec<&Key>> {
         Some(self.changes.get(&revision)?.iter().map(|(key, _)| key).collect())
     }
@@ -178,8 +180,8 @@ impl Checks {
     }
 }
 
-/// A4: an object that comes has a new create revision, also where an older one was deleted; one that changes keeps its own; and
-/// only what was there goes. (That the old objects are true, watchers show.)
+/// A4: a created object gets a new create revision, even if the key existed before. An updated object keeps
+/// its create revision, and only existing objects are deleted. (`watchers` checks the old values.)
 fn revisions_fit(change: &Change) {
     let Change { revision, before, after } = change;
     let created = before.as_ref().map_or(*revision, Entry::create_revision);

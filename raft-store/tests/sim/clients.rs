@@ -12,30 +12,30 @@ use rand::Rng;
 
 use crate::world::{Event, World};
 
-/// What a request is about.
+/// The kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intent {
     Open,
     Close,
-    /// A key of its own, and a shared one in the same transaction, which every third deletes.
+    /// Writes a unique key and a shared key in one transaction. Every third request deletes the shared key instead.
     Own,
     Write {
         hot: u64,
         deletes: bool,
     },
-    /// From the value that some node showed.
+    /// A compare-and-swap on the value that some node returned.
     Swap {
         hot: u64,
         expected: u64,
         revision: Option<Revision>,
         deletes: bool,
     },
-    /// A key for so many seconds; 0: until it is written again.
+    /// Writes a key with a TTL of `seconds`, or without one if that is 0.
     Brief {
         brief: u64,
         seconds: u32,
     },
-    /// What a controller of this epoch decided.
+    /// A decision by a controller of this epoch.
     Decide(Epoch),
 }
 
@@ -49,7 +49,7 @@ struct Request {
     at: u64,
     called: u64,
     floor: Revision,
-    /// Its session had ended before it began: the client does not know.
+    /// The session was closed before this request started, but the client does not know that.
     late: bool,
     waiting: Option<ProposalId>,
 }
@@ -68,7 +68,7 @@ enum Phase {
     Closing,
 }
 
-/// A transaction that was acknowledged: its own key, its revision, and how many keys it surely changed.
+/// An acknowledged transaction: its unique key, its revision, and the minimum number of keys that it changed.
 struct Acked {
     key: Key,
     revision: Revision,
@@ -85,17 +85,17 @@ struct PendingRead {
 #[derive(Default)]
 pub struct Clients {
     next_id: u64,
-    /// The last session's id. None is used again.
+    /// The last session's ID. IDs are never reused.
     last_session: u64,
     sessions: Vec<Session>,
-    /// The revision at which each session had ended.
+    /// The revision at which each session was closed.
     ended: BTreeMap<SessionId, Revision>,
     open: Vec<Request>,
     by_proposal: BTreeMap<ProposalId, (SessionId, u64)>,
-    /// What an ended session never answered: it may have happened before, or not.
+    /// Requests that had no result when their session was closed. They may or may not have taken effect.
     undecided: Vec<Request>,
     acked: Vec<Acked>,
-    /// What was acknowledged last of each key with a time: at which revision, from which one on it surely is, and the seconds.
+    /// The last acknowledged write of each TTL key: its revision, a lower bound on the key's mod revision, and the TTL.
     brief: BTreeMap<u64, (Revision, Revision, u32)>,
     newest: Revision,
     reads: BTreeMap<ReadId, PendingRead>,
@@ -111,10 +111,10 @@ pub struct Clients {
 const SESSIONS: usize = 3;
 const HOT: u64 = 4;
 const BRIEF: u64 = 6;
-/// A read that a paused replica answers later than this is judged by its revision alone: it fits almost anywhere in its key's history, which
-/// the search for an order pays for.
+/// A read that a paused replica serves later than this is checked only by its revision. It would fit almost
+/// anywhere in its key's history, which makes the linearizability search expensive.
 const PATIENCE_MS: u64 = 5_000;
-/// The longest time of a key.
+/// The longest TTL.
 const BRIEF_SECONDS: u32 = 3;
 
 impl Clients {
@@ -131,7 +131,7 @@ impl Clients {
         self.open.len()
     }
 
-    /// Sessions that were closed.
+    /// The number of closed sessions.
     pub fn closed(&self) -> usize {
         self.ended.len()
     }
@@ -180,7 +180,7 @@ impl Clients {
             (Intent::Brief { brief, seconds }, Outcome::Applied { revision, changed }) => {
                 assert!(*changed || seconds == 0, "a time that begins is a change");
                 let newest = self.brief.entry(brief).or_default();
-                // The same bytes again, to stay, change nothing.
+                // Writing the same value again without a TTL is not a change.
                 let least = if *changed { *revision } else { Revision(0) };
                 *newest = (*newest).max((*revision, least, seconds));
                 return self.newer(request, *revision, *changed);
@@ -216,7 +216,8 @@ impl Clients {
         opened.unwrap().phase = Phase::Open;
     }
 
-    /// The client goes on in another session. Something of it does not know yet and tries once more in the old one.
+    /// Moves the client to a new session. It also sends one more request in the closed session, like a task
+    /// that has not noticed yet.
     fn closed_at(&mut self, request: &Request, revision: Revision, now: u64) {
         self.ended.insert(request.session, revision);
         let fresh = self.fresh_session();
@@ -241,7 +242,7 @@ impl Clients {
         Session { id: SessionId(self.last_session), phase: Phase::New, sequence: 0 }
     }
 
-    /// Only a session that somebody closes is unknown. What an earlier try did stays open.
+    /// Checks that a session reported as unknown was really closed. The outcome of earlier attempts remains unknown.
     fn unknown_session(&mut self, request: Request) {
         let open = self
             .sessions
@@ -252,7 +253,7 @@ impl Clients {
         self.undecided.push(request);
     }
 
-    /// A1, by revisions: what is called after something was acknowledged gets a later revision.
+    /// A1, by revision: a write that starts after an acknowledgement gets a later revision.
     fn newer(&mut self, request: &Request, revision: Revision, changed: bool) {
         assert!(
             revision > request.floor || (!changed && revision == request.floor),
@@ -262,7 +263,7 @@ impl Clients {
         self.newest = self.newest.max(revision);
     }
 
-    /// A read that began when `floor` was acknowledged sees at least that.
+    /// Checks that a read sees at least `floor`, the latest revision acknowledged when it started.
     pub fn read(&mut self, read: ReadId, view: Option<&View>, now: u64) {
         let (Some(pending), Some(view)) = (self.reads.remove(&read), view) else { return };
         assert!(
@@ -271,7 +272,7 @@ impl Clients {
             view.revision(),
             pending.floor
         );
-        // What one was shown, others see from then on.
+        // Once one client has seen a revision, later requests must see it too.
         self.newest = self.newest.max(view.revision());
         self.reads_served += 1;
         if now > pending.called + PATIENCE_MS {
@@ -298,7 +299,7 @@ impl Request {
         Key::from(format!("op/{}/{}", self.session.0, self.sequence))
     }
 
-    /// Unique among all values of the run, and 0 for nothing: a delete's.
+    /// A value that is unique within the run, or 0 for a delete.
     fn value(&self) -> u64 {
         match self.intent {
             Intent::Write { deletes: true, .. } | Intent::Swap { deletes: true, .. } => 0,
@@ -317,7 +318,7 @@ impl Request {
         self.sequence.is_multiple_of(3)
     }
 
-    /// What it does to a hot key.
+    /// The request's write to a contended key.
     fn to_hot(&self, hot: u64) -> Op {
         match self.value() {
             0 => Op::Delete { key: hot_key(hot) },
@@ -374,13 +375,13 @@ fn hot_key(hot: u64) -> Key {
     Key::from(format!("hot/{hot}"))
 }
 
-/// What a view shows of a hot key, 0 for nothing.
+/// A contended key's value in a view, or 0 if it is absent.
 fn shown(view: &View, hot: u64) -> u64 {
     let entry = view.get(&hot_key(hot).0);
     entry.map_or(0, |entry| String::from_utf8_lossy(entry.value()).parse().unwrap_or(0))
 }
 
-/// One turn of the clients: begin, repeat, read, watch; then the next turn.
+/// One turn of the clients: start a request, retry, read and watch. It also schedules the next turn.
 pub fn turn(world: &mut World) {
     let pause = world.rng.random_range(5..60);
     let time = world.now + pause;
@@ -443,7 +444,7 @@ fn intent(world: &mut World) -> Intent {
     }
 }
 
-/// From what some node shows.
+/// A compare-and-swap on the value at a random node.
 fn swap(world: &mut World, hot: u64, deletes: bool) -> Intent {
     let awake: Vec<u64> = world.nodes.keys().copied().filter(|id| world.is_awake(*id)).collect();
     if awake.is_empty() {
@@ -455,7 +456,7 @@ fn swap(world: &mut World, hot: u64, deletes: bool) -> Intent {
     Intent::Swap { hot, expected: shown(&view, hot), revision, deletes }
 }
 
-/// Sends what is not on its way, and what has been for too long, to some node.
+/// Sends each request that is not in flight, or has timed out, to some node.
 fn repeat(world: &mut World) {
     let ids: Vec<u64> = world.nodes.keys().copied().collect();
     let leader = world.leader();
@@ -498,7 +499,7 @@ fn read(world: &mut World) {
     world.input(node, Input::Read { id });
 }
 
-/// Now and then the leader forgets old history, as its clock would tell it to.
+/// Occasionally has the leader compact the history, as it would by age.
 fn compact(world: &mut World) {
     if world.clients.stopping || !world.rng.random_bool(0.01) {
         return;

@@ -5,7 +5,7 @@ use raft_store::*;
 use crate::scenarios::{answer, is_applied, propose, put, settle, world};
 use crate::world::World;
 
-/// Longer than a leader is waited for, by far.
+/// Much longer than an election timeout.
 const STALL_MS: u64 = 5_000;
 
 fn rested() -> (World, u64, u64) {
@@ -21,7 +21,7 @@ fn stop_clock(world: &mut World, id: u64) {
     world.nodes.get_mut(&id).unwrap().clock.stand_still(now, STALL_MS);
 }
 
-/// Its clock does not tell it to step down, nor would it tell it that a lease is over.
+/// With a stopped clock the leader never steps down, and a lease would never expire either.
 #[test]
 fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
     let (mut world, old, _) = rested();
@@ -74,7 +74,7 @@ fn a_paused_follower_acknowledges_what_came_meanwhile_when_it_wakes() {
     let id = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id, command: put(1, "a", "1", None) });
     world.run_for(100);
-    // Nothing more is sent: it has what it needs.
+    // Cut the link: the follower has already received what it needs.
     world.cut.insert((leader, paused));
     world.run_for(190);
     assert!(!world.answers.iter().any(|(_, answered, _)| *answered == id));

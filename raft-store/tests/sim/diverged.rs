@@ -7,13 +7,14 @@ use crate::scenarios::{SESSION, grown, settle};
 use crate::world::World;
 
 const OBSERVER: u64 = 4;
-/// More entries than a feeder remembers hashes of.
+/// More entries than a feeder keeps hashes for.
 const MANY: u64 = 1_200;
 
-/// Three voters and an observer, all of which have one write of this value. Two such worlds differ in nothing but that.
+/// Three voters and an observer that have all applied one write of this value. Two such worlds differ only in
+/// that value.
 fn holding(value: &str) -> World {
     let mut world = World::new(42, 0);
-    // Room to keep the entries that the observer will lack.
+    // Use production sizes, so that the entries that the observer will miss are kept.
     world.roomy = true;
     (1..=OBSERVER).for_each(|id| world.add(id));
     let mut world = grown(world, &[2, 3], &[]);
@@ -35,13 +36,13 @@ fn write(world: &mut World, numbers: std::ops::RangeInclusive<u64>, value: &str)
     world.run_for(500);
 }
 
-/// The observer comes back with a disk on which another value was written, at the same index.
+/// Stops the observer and gives it a disk on which a different value was written at the same index.
 fn astray() -> World {
     let (mut world, other) = (holding("one"), holding("two"));
     assert_eq!(world.view(OBSERVER).applied(), other.view(OBSERVER).applied());
     assert_eq!(world.view(OBSERVER).applied(), world.view(1).applied());
     assert_ne!(world.view(OBSERVER).hash(), other.view(OBSERVER).hash());
-    // The simulator's own check would end the run.
+    // The simulator's own divergence check would fail the run.
     world.apart = true;
     world.kill(OBSERVER);
     world.nodes.get_mut(&OBSERVER).unwrap().disk = other.nodes[&OBSERVER].disk.image();
@@ -52,18 +53,18 @@ fn asked(world: &World) -> u64 {
     world.fed.get("subscribe").copied().unwrap_or(0)
 }
 
-/// Who is odd, by what all have applied.
+/// The diverged nodes, according to the state hashes of all nodes.
 fn odd(world: &World) -> Vec<NodeId> {
     let each = (1..=OBSERVER).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
     compare(&each.collect()).iter().map(|found| found.node).collect()
 }
 
-/// It names the feeder, takes nothing more from there, and answers no read by what that said.
+/// Checks that the observer reports the divergence, accepts no more entries, and serves no reads based on that feeder.
 fn keeps_away(world: &mut World) {
     let status = world.status(OBSERVER).unwrap();
     let (index, _) = world.view(OBSERVER).applied();
     assert!(status.diverged.is_some_and(|(_, at)| at == index), "{status:?}");
-    // Each voter that it asks is another one's state.
+    // Every voter that it tries has a different state.
     assert!(world.run_until(10_000, |w| w.status(OBSERVER).unwrap().fed_by.is_none()));
     let voters = 3;
     let before = asked(world);
@@ -99,7 +100,7 @@ fn an_observer_with_another_state_notices_by_the_first_batch_that_it_is_fed() {
     keeps_away(&mut noticed());
 }
 
-/// An observer astray has been fed what it lacked, and noticed.
+/// A world in which a diverged observer has received its missing entries and detected the divergence.
 pub fn noticed() -> World {
     let mut world = astray();
     write(&mut world, 2..=MANY, "later");

@@ -19,7 +19,7 @@ fn feeder_of(world: &World, id: u64) -> Option<u64> {
     Some(world.status(id)?.fed_by?.feeder.0)
 }
 
-/// Everybody is fed who does not vote.
+/// Whether all of these observers have a feed.
 fn all_fed(world: &World, observers: std::ops::RangeInclusive<u64>) -> bool {
     observers.into_iter().all(|id| feeder_of(world, id).is_some())
 }
@@ -29,7 +29,7 @@ fn a_member_that_does_not_vote_is_no_member_of_raft_and_has_all_the_same() {
     let mut world = world(4, &[2, 3], &[]);
     write(&mut world, 1, 5);
     settle(&mut world);
-    // Its first feeder was the only voter then.
+    // Its first feeder was the sole voter at the time. Give it time to switch.
     world.run_for(11_000);
     let status = world.status(4).unwrap();
     assert_eq!((status.voters.len(), status.learners.len()), (3, 0));
@@ -146,7 +146,7 @@ fn a_voter_that_was_removed_while_it_was_down_observes_when_it_comes_back() {
 #[test]
 fn observers_feed_each_other_when_no_voter_can_be_reached() {
     let mut world = world(5, &[2, 3], &[]);
-    // 5 reaches only 4.
+    // Node 5 can reach only node 4.
     for voter in 1..=3 {
         world.cut.extend([(5, voter), (voter, 5)]);
     }
@@ -154,7 +154,7 @@ fn observers_feed_each_other_when_no_voter_can_be_reached() {
     write(&mut world, 1, 5);
     settle(&mut world);
     assert_eq!(world.status(5).unwrap().fed_by.unwrap().hops, 2);
-    // With 4 cut off too neither pretends to feed the other.
+    // With node 4 cut off too, neither may pretend to feed the other.
     world.cut.extend((1..=3).flat_map(|voter| [(4, voter), (voter, 4)]));
     let alone = |w: &World| [4, 5].iter().all(|id| w.status(*id).is_some_and(|s| s.leader.is_none()));
     assert!(world.run_until(10_000, alone), "{:?} {:?}", world.status(4), world.status(5));
@@ -188,7 +188,7 @@ fn an_observer_that_was_never_promoted_never_asks_for_votes_nor_writes_at_rest()
     assert_eq!(world.status(4).unwrap().role, Role::Follower);
 }
 
-/// The most feeds that lie between one of them and a voter.
+/// The largest number of feeds between an observer and a voter.
 fn hops(world: &World) -> u32 {
     (4..=203).filter_map(|id| Some(world.status(id)?.fed_by?.hops)).max().unwrap_or(u32::MAX)
 }
@@ -210,10 +210,10 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
         assert!(hops(world) <= limits::FEED_HOPS, "{}", hops(world));
     };
     within(&world);
-    // Who found a place far away comes nearer: those that voters feed have room for all.
+    // Distant observers move closer, because the voters' direct subscribers have enough slots for all.
     assert!(world.run_until(20_000, |w| hops(w) <= 3), "one is {} feeds away", hops(&world));
     within(&world);
-    // A feeder of many dies, and it led nobody.
+    // A non-leader voter, which many feeds depend on, crashes.
     let leader = world.leader().unwrap();
     let dead = (1..=3).find(|id| *id != leader).unwrap();
     world.crash(dead);
@@ -221,7 +221,7 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
     let revision = world.view(leader).revision();
     let all = |w: &World| (4..=203).all(|id| w.view(id).revision() == revision);
     assert!(world.run_until(20_000, all), "all go on");
-    // Whoever it fed is fed by another.
+    // Its subscribers have found other feeders.
     let near = |w: &World| all_fed(w, 4..=203) && hops(w) <= limits::FEED_HOPS;
     assert!(world.run_until(5_000, near), "one is {} feeds away", hops(&world));
     within(&world);
@@ -268,12 +268,12 @@ fn machines_whose_disks_have_no_room_for_a_state_keep_nobody_else_from_being_fed
         let used = world.nodes[id].disk.used();
         world.nodes[id].disk.set_capacity(Some(used + (8 << 10)));
     }
-    // Those with full disks come back first, and take what places there are.
+    // The nodes with full disks reconnect first, and take the available slots.
     world.cut.retain(|(from, to)| *from == 8 || *to == 8);
     world.run_for(10_000);
     assert!(full.iter().all(|id| world.view(*id).revision().0 < 400), "none of them has room");
     world.cut.clear();
-    // It may ask one of those first, which feeds nobody once it has lagged for ten seconds.
+    // Node 8 may try one of those first. Such a node stops feeding once it has lagged for ten seconds.
     assert!(world.run_until(15_000, |w| w.view(8).revision().0 == 400), "{:?}", world.status(8));
     for id in &full {
         world.nodes[id].disk.set_capacity(None);
@@ -281,7 +281,8 @@ fn machines_whose_disks_have_no_room_for_a_state_keep_nobody_else_from_being_fed
     settle(&mut world);
 }
 
-/// Writes so much that an observer which was cut off needs a state, of many pieces; then lets it ask, until some of them came.
+/// Isolates an observer until it needs a snapshot of many chunks, then reconnects it until some have arrived.
+/// Returns its feeder.
 fn half_fed(world: &mut World, observer: u64) -> u64 {
     world.isolate(observer);
     write(world, 1, 400);
@@ -360,8 +361,8 @@ fn a_state_gets_through_a_network_that_loses_and_reorders() {
     settle(&mut world);
 }
 
-/// Found by `sim-long`, seed 1795724014331: a subscription came twice, a second state was begun, and pieces of the first took the place of
-/// those of the second that were counted as taken.
+/// Regression test for `sim-long` seed 1795724014331: a duplicated subscription must not start a second
+/// snapshot, whose acknowledged chunks could then be replaced by delayed chunks of the first.
 #[test]
 fn a_state_comes_soon_though_all_that_is_said_comes_twice_while_more_is_written() {
     for loss in [0.0, 0.02, 0.05, 0.1] {
@@ -385,7 +386,7 @@ fn what_is_written_while_a_state_is_on_its_way_follows_it_without_another_state(
     let mut world = world(4, &[2, 3], &[]);
     half_fed(&mut world, 4);
     let began = world.fed["subscribe"];
-    // Far more than the log keeps in memory, snapshots among it.
+    // Write far more than the log keeps in memory, enough to trigger snapshots.
     write(&mut world, 401, 700);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 700));
     assert_eq!(world.fed["subscribe"], began, "by the same feed");

@@ -30,7 +30,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_the_cluster_goes_on() {
     settle(&mut world);
 }
 
-/// Leaves it no room, and writes until that shows.
+/// Takes away the node's free space, and writes until it reports a full disk.
 fn fill(world: &mut World, full: u64) {
     let used = world.nodes[&full].disk.used();
     world.nodes[&full].disk.set_capacity(Some(used));
@@ -59,7 +59,7 @@ fn is_read_at(world: &mut World, id: u64) -> bool {
 #[test]
 fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
     let mut world = world(3, &[2, 3], &[]);
-    // With production's sizes, which say how much room the last of it is.
+    // Use production sizes, which determine the size of the reserve.
     world.roomy = true;
     for id in 1..=3 {
         world.crash(id);
@@ -69,12 +69,13 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
     }
     let leader = world.leader().unwrap();
     let other = (1..=3).find(|id| *id != leader).unwrap();
-    // In this order: what the third one took now from clients would keep it from beginning.
+    // The order matters: client entries that the third node accepted now would keep it from establishing
+    // itself as leader.
     fill(&mut world, other);
     fill(&mut world, leader);
     for _ in 0..3 {
         world.run_for(10_000);
-        // The first that was full lacks what the other two have written since.
+        // The node that filled up first is missing what the other two have written since.
         assert!((1..=3).all(|id| id == other || is_read_at(&mut world, id)), "reads go on");
         let old = world.leader().expect("somebody leads");
         world.isolate(old);
@@ -112,7 +113,7 @@ fn a_write_that_two_full_disks_of_three_refused_holds_up_no_change_of_members() 
     let id = world.clients.fresh_proposal();
     let changes = vec![MemberChange::Remove(NodeId(full[0])), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
-    // What comes behind the change does not hold it up either.
+    // A write after the change does not block it either.
     let next = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id: next, command: put(1_001, "k", "behind it", None) });
     assert!(matches!(answer(&mut world, id), Outcome::MembersChanged { .. }));

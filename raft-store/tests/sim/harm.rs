@@ -9,20 +9,20 @@ use rand::Rng;
 
 use crate::world::{Event, Faults, World};
 
-/// Machines of a run. Those that do not vote observe.
+/// The number of nodes in a run. Non-voters are observers.
 pub const SLOTS: u64 = 7;
 
-/// Rates of clocks, in thousandths of the true one's.
+/// The range of clock rates, in thousandths of true time.
 const RATES: std::ops::RangeInclusive<u64> = 950..=1_050;
-/// The longest that a clock stands still or a process is starved.
+/// The longest time for which a clock stops or a process is starved of CPU.
 const STALL_MS: u64 = 5_000;
 
-/// The mix of a run: how often each kind of harm comes, and how bad the network is.
+/// A run's fault mix: how often each fault occurs, and how unreliable the network is.
 pub struct Mix {
     weights: Vec<(u32, Harm)>,
     pub faults: Faults,
     pub pause_ms: u64,
-    /// The production autopilot changes the members, and not chance.
+    /// The production autopilot changes the membership, instead of random changes.
     pub autopilot: bool,
 }
 
@@ -93,7 +93,7 @@ impl Mix {
         };
         let pause_ms = rng.random_range(100..1_500);
         for id in 1..=SLOTS {
-            // One in four at an end of what a clock may be off.
+            // One clock in four runs at an extreme of the allowed drift.
             let rate = match world.rng.random_range(0..8) {
                 0 => *RATES.start(),
                 1 => *RATES.end(),
@@ -107,7 +107,7 @@ impl Mix {
         Mix { weights, faults, pause_ms, autopilot }
     }
 
-    /// Does one harm, chosen by weight.
+    /// Injects one fault, chosen by weight.
     pub fn strike(&self, world: &mut World) {
         let total: u32 = self.weights.iter().map(|(weight, _)| weight).sum();
         let mut draw = world.rng.random_range(0..total);
@@ -126,7 +126,8 @@ impl Mix {
         }
     }
 
-    /// Whether that changed anything. What strikes later, as a disk that will fail, is counted when it does.
+    /// Injects a fault, and returns whether it had an effect. Delayed faults, such as a disk that will fail,
+    /// are counted when they occur.
     fn hurt(&self, world: &mut World, harm: Harm, id: u64, ids: &[u64]) -> bool {
         let (now, runs, cuts) = (world.now, world.runs(id), world.cut.len());
         match harm {
@@ -227,7 +228,7 @@ fn cut(world: &mut World, harm: Harm, id: u64, ids: &[u64]) {
     }
 }
 
-/// Its clock does not run: the machine is paused with all that it does, or only the clock stands.
+/// Stops a node's clock, either alone or by pausing the whole machine.
 fn stand_still(world: &mut World, id: u64) {
     let (now, ms) = (world.now, world.rng.random_range(100..STALL_MS));
     let is_machine = world.rng.random_bool(0.5);
@@ -248,10 +249,11 @@ fn restart_soon(world: &mut World, id: u64) {
     world.at(back, Event::Restart(id));
 }
 
-/// Whether one more member may be lost for good: never two before the first is replaced, or the loss would be real.
+/// Whether this node may be lost permanently. A second one is never lost before the first is replaced,
+/// because that could really lose data.
 fn may_break(world: &World, id: u64) -> bool {
     let members = world.members();
-    // A change that is on its way could make a voter of who breaks now.
+    // A pending membership change could promote the node that breaks now.
     let settled = world.leader().and_then(|leader| world.status(leader)).is_some_and(|status| {
         !status.joint && status.commit == status.last_index && status.voters == members.voters
     });
@@ -263,8 +265,8 @@ fn may_break(world: &World, id: u64) -> bool {
     broken == 0 && (!members.is_voter(NodeId(id)) || (members.voters.len() >= 3 && !members.is_joint()))
 }
 
-/// A bit rots, a sector is lost or another's bytes are in its place, in what is not the log's last batch (that one cannot be told from a
-/// torn one). It must be found, and the store not opened.
+/// Flips a bit, zeroes a sector, or overwrites one with another. The log's last batch is spared, because
+/// damage there looks like a torn write. Opening the store must detect the damage and fail.
 fn damage(world: &mut World, id: u64) -> bool {
     if !may_break(world, id) {
         return false;
@@ -273,7 +275,7 @@ fn damage(world: &mut World, id: u64) -> bool {
     let disk = world.nodes[&id].disk.clone();
     let Ok(mut names) = disk.list() else { return false };
     names.sort();
-    // The reserve holds nothing, and what is on its way out is not read.
+    // The reserve holds no data, and temporary or obsolete files are never read.
     names.retain(|name| ![".new", ".old"].iter().any(|end| name.ends_with(end)) && name != "reserve");
     let last = names.iter().filter(|name| name.starts_with("log-")).max().cloned();
     let snapshot = names.iter().filter(|name| name.starts_with("snap-")).max().cloned();
@@ -318,10 +320,11 @@ fn damage(world: &mut World, id: u64) -> bool {
 }
 
 const SECTOR: usize = 512;
-/// Where a segment's header says the index of the last entry before it (docs/formats).
+/// The offset of the base index in a segment's header (docs/formats).
 const BASE: usize = 60;
 
-/// Segments that the snapshot covers: the next one begins at or before its index. Nothing reads them again, they only go later.
+/// The segments that the snapshot covers, because the next one starts at or before its index. They are never
+/// read again, only deleted.
 fn covered(disk: &sim_disk::MemDisk, names: &[String], snapshot: Option<&str>) -> Vec<String> {
     let index =
         snapshot.and_then(|name| u64::from_str_radix(name.strip_prefix("snap-")?, 16).ok()).unwrap_or(0);
@@ -335,14 +338,14 @@ fn covered(disk: &sim_disk::MemDisk, names: &[String], snapshot: Option<&str>) -
     pairs.map(|pair| pair[0].clone()).collect()
 }
 
-/// How much of a segment stands before its last three batches, of which one may be torn.
+/// The length of a segment before its last three batches, one of which may be torn.
 fn before_the_last_batches(segment: &[u8]) -> usize {
     let begins: Vec<usize> =
         (512..segment.len()).step_by(8).filter(|at| segment[*at..].starts_with(b"BAT1")).collect();
     begins.len().checked_sub(3).map_or(0, |third| begins[third])
 }
 
-/// The disk is gone. Its member must not come back under its old name.
+/// Wipes a node's disk. The node must not come back under its old ID.
 fn wipe(world: &mut World, id: u64) -> bool {
     if !may_break(world, id) {
         return false;
@@ -354,7 +357,7 @@ fn wipe(world: &mut World, id: u64) -> bool {
     true
 }
 
-/// A member is broken for good; a new machine waits to take its place.
+/// Marks a node as permanently broken, and adds a new node to replace it.
 fn lose(world: &mut World, id: u64) {
     let node = world.nodes.get_mut(&id).unwrap();
     node.broken = true;
@@ -364,7 +367,7 @@ fn lose(world: &mut World, id: u64) {
     world.count("member lost for good");
 }
 
-/// What an autopilot might do, well or badly timed: replaces the broken, adds the new, promotes, demotes.
+/// Makes a random membership change, well timed or not: it replaces a broken node, or adds, promotes or demotes one.
 pub fn change_members(world: &mut World) -> bool {
     let Some(leader) = world.leader() else { return false };
     let Some(status) = world.status(leader) else { return false };
@@ -411,7 +414,7 @@ pub fn change_members(world: &mut World) -> bool {
     true
 }
 
-/// One look of each autopilot: every machine that takes itself for the leader runs one, a deposed one too.
+/// Runs one step of the autopilot on every node that considers itself the leader, including a deposed one.
 pub fn pilots(world: &mut World) {
     let leads = |id: &u64| world.is_awake(*id) && world.status(*id).is_some_and(|status| status.established);
     let leaders: Vec<u64> = world.nodes.keys().copied().filter(leads).collect();
@@ -421,7 +424,8 @@ pub fn pilots(world: &mut World) {
     leaders.into_iter().for_each(|leader| pilot(world, leader));
 }
 
-/// Who does not answer the leader's side counts as dead, who is broken for good has been removed.
+/// Runs one leader's autopilot. Nodes that its side of the network cannot reach count as dead, and
+/// permanently broken ones as removed.
 fn pilot(world: &mut World, leader: u64) {
     let Some(status) = world.status(leader) else { return };
     let candidates: Vec<Candidate> = world
@@ -457,7 +461,7 @@ fn pilot(world: &mut World, leader: u64) {
     }
 }
 
-/// A proposal in a message of raft's, as no replica sends it: whoever takes it lets any member write what it likes.
+/// A Raft proposal message, which no replica ever sends. Accepting it would let any node write arbitrary entries.
 pub fn forged_proposal(envelope: &[u8], from: u64, to: u64, term: u64) -> Vec<u8> {
     let entry = Entry { data: b"forged".to_vec(), ..Entry::default() };
     let kind = MessageType::MsgPropose as i32;

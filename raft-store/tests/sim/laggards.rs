@@ -5,7 +5,7 @@ use raft_store::*;
 use crate::scenarios::{grown, propose, put, settle};
 use crate::world::World;
 
-/// All of it is kept in memory for who answers.
+/// How many bytes the follower misses. All of them are kept in memory for a responsive peer.
 const LACKS: usize = limits::MESSAGE_BYTES + (12 << 20);
 
 #[test]
@@ -17,7 +17,7 @@ fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
     settle(&mut world);
     let leader = world.leader().unwrap();
     let late = (1..=3).find(|id| *id != leader).unwrap();
-    // Messages between two machines go by one stream: they keep their order.
+    // Messages between two nodes use one stream, so they stay in order.
     world.faults.max_delay_ms = 1;
     let sent = world.bulk_sent;
     world.nodes.get_mut(&late).unwrap().paused_until = world.now + 3_000;
@@ -46,7 +46,7 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
     };
     world.isolate(late);
     (0..300).for_each(|_| write(&mut world));
-    // For so long entries are kept for it.
+    // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     write(&mut world);
     world.cut.clear();
@@ -60,7 +60,7 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
         write(&mut world);
         world.run_for(20);
     }
-    // Then its leader sends it all, and it needs no feed.
+    // After that the leader replicates to it directly, so it needs no feed.
     world.run_for(timing::FEED_LACKS_MS + 100);
     write(&mut world);
     settle(&mut world);

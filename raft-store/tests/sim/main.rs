@@ -33,6 +33,6 @@ mod voters;
 mod watchers;
 mod world;
 
-/// A seventh of a run is allocations.
+/// A faster allocator, because allocation takes a seventh of a run's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

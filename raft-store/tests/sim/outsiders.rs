@@ -6,26 +6,27 @@ use rand::Rng;
 use crate::harm::crash_and_restart;
 use crate::world::World;
 
-/// The core gets on within this.
+/// The healed quorum must make progress within this time.
 const CORE_MS: u64 = 15_000;
-/// An outsider that cannot stay up dies this often, about.
+/// The average time between crashes of a `Restless` node.
 const RESTLESS_MS: u64 = 3_000;
 const STEP_MS: u64 = 100;
 
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     CutOff,
-    /// It sends, and hears nothing.
+    /// The node can send but not receive.
     Deaf,
-    /// It hears, and nobody hears it.
+    /// The node can receive but not send.
     Mute,
-    /// Its links are as bad as they were, and it dies and comes back, again and again.
+    /// The node's links stay unreliable, and it crashes and restarts repeatedly.
     Restless,
 }
 
 const FATES: [Fate; 4] = [Fate::CutOff, Fate::Deaf, Fate::Mute, Fate::Restless];
 
-/// Whether one of the core leads in time, and some writes are acknowledged. A restless outsider may lead, too, until it dies.
+/// Whether a node of the core becomes leader in time, and some writes are acknowledged. A `Restless` node may
+/// also be the leader, until it crashes.
 pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
     world.core = core.iter().copied().collect();
     world.cut.retain(|(from, to)| !core.contains(from) || !core.contains(to));

@@ -17,10 +17,11 @@ use crate::{diverged, power, quorum, scenarios, times, voters};
 const SEEDS: u64 = 100;
 const CHAOS_MS: u64 = 20_000;
 
-/// So many seeds are run without a bug. Nearly all bugs are found in fewer.
+/// The number of seeds that are run without a bug. Nearly all bugs are found in fewer.
 const CONTROL: u64 = 30;
 
-/// What needs a long chain of accidents, or harm that no replica must survive. Tried first: seeds may look for it in vain, for a minute.
+/// Scenarios for bugs that need a long chain of coincidences, or a fault that no replica has to survive. They
+/// are tried first, because random seeds could search for a minute without success.
 const NAMED: [(&str, fn()); 11] = [
     ("rolled back", scenarios::a_rolled_back_disk_stops_its_replica),
     ("rotten bit", scenarios::a_rotten_bit_in_the_log_is_no_torn_tail),
@@ -43,7 +44,7 @@ enum Story {
     Seed(u64),
 }
 
-/// The scenario or the first seed that finds it, and what it says.
+/// The scenario or first seed that finds the bug, and its failure message.
 fn find(bug: Bug) -> Option<(String, String)> {
     plant(Some(bug));
     let named = NAMED.into_iter().map(|(name, story)| (name.to_owned(), Story::Named(story)));
@@ -66,7 +67,7 @@ thread_local! {
     static EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What fails on this thread from now on is found, not told.
+/// Suppresses panic messages on this thread from now on, because panics are the expected result.
 fn expect_failures() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -82,7 +83,7 @@ fn expect_failures() {
 
 fn all_of(bugs: &[Bug]) {
     expect_failures();
-    // One alone: SKEIN_PLANTED=StaleFeedWithGap.
+    // To test a single bug, set for example `SKEIN_PLANTED=StaleFeedWithGap`.
     let named = std::env::var("SKEIN_PLANTED").ok();
     let wanted = bugs.iter().filter(|bug| named.as_ref().is_none_or(|name| *name == format!("{bug:?}")));
     let found: Vec<(Bug, Option<(String, String)>)> = wanted.map(|bug| (*bug, find(*bug))).collect();
@@ -97,7 +98,7 @@ fn all_of(bugs: &[Bug]) {
     assert!(missed.is_empty(), "not found in {SEEDS} seeds: {missed:?}");
 }
 
-/// Every fourth of them, which takes about the same time for each.
+/// Tests every fourth bug, so that each quarter takes about the same time.
 fn quarter(first: usize) {
     let bugs: Vec<Bug> = Bug::ALL.iter().copied().skip(first).step_by(4).collect();
     all_of(&bugs);
@@ -113,7 +114,8 @@ fn replicas_that_went_apart_are_told_by_their_marks() {
     };
     assert_eq!(odd(&world), [], "they are the same");
     let leader = NodeId(world.leader().unwrap());
-    // The leader alone counts revisions of its own, every five seconds. The simulator's own check would end the run.
+    // Only the leader increments its revision, every five seconds. The simulator's own divergence check would
+    // fail the run.
     plant(Some(Bug::RevisionByRole));
     world.apart = true;
     world.run_for(6_000);

@@ -42,7 +42,8 @@ pub fn a_vote_is_not_given_twice_over_a_power_cut() {
         let Some(candidate) = newer(&world).into_iter().find(|id| !follows(id)) else { continue };
         let voter = 6 - leads - candidate;
         assert!(world.run_until(1_000, |w| newer(w).len() == 2));
-        // The power goes when what may leave before the disk has left; a vote that did makes its candidate a leader.
+        // Power fails after the early messages are sent, but before the sync. A vote sent early would elect
+        // its candidate.
         world.crash_after_outbox(voter);
         world.run_for(10);
         world.isolate(candidate);
@@ -54,7 +55,8 @@ pub fn a_vote_is_not_given_twice_over_a_power_cut() {
     assert!(cut > 0, "no vote was cut off on its way to the disk");
 }
 
-/// What a process finds after a sync that failed is in the page cache and nowhere else, and no second sync makes it durable.
+/// After a failed sync, the data that a restarted process reads is only in the page cache, and another sync
+/// does not make it durable.
 #[test]
 pub fn what_a_failed_sync_left_is_durable_before_it_counts() {
     let mut world = world(1, &[], &[]);
@@ -88,7 +90,7 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
     (1..=400).for_each(|n| drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None))));
     world.run_for(timing::LAGGARD_MS);
     propose(&mut world, put(401, "k", "401", None));
-    // It stays on its way long enough to be lost there.
+    // Keep the snapshot in flight long enough to be lost.
     world.faults.max_delay_ms = 100;
     let mut sent = world.bulk_sent;
     world.cut.clear();

@@ -5,7 +5,8 @@ use raft_store::*;
 use crate::scenarios::{answer, is_applied, propose, put, settle, world};
 use crate::world::World;
 
-/// A leader asks itself this often whether a majority has answered since; it may have just done so when it is cut off.
+/// The longest that an isolated leader takes to step down: two quorum checks, because the first may still
+/// count responses from before it was cut off.
 const STEPS_DOWN_MS: u64 = 2 * timing::ELECTION_MIN_MS + timing::TICK_MS;
 
 fn leads(world: &World, id: u64) -> bool {
@@ -45,7 +46,7 @@ pub fn a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads() {
     }
 }
 
-/// With half of them it is no majority either.
+/// Exactly half of the voters is not a quorum either.
 #[test]
 fn a_leader_that_half_of_the_voters_answer_steps_down() {
     let mut world = world(4, &[2, 3, 4], &[]);

@@ -5,7 +5,8 @@ use raft_store::*;
 use crate::scenarios::{put, settle, world};
 use crate::world::World;
 
-/// The replicas of a cluster of three that has come to rest: the leader's and a follower's, with the follower's number.
+/// Takes the leader's and a follower's replica from an idle three-node cluster, and returns them with the
+/// follower's ID.
 fn pair(world: &mut World) -> (Replica<sim_disk::MemDisk>, Replica<sim_disk::MemDisk>, u64) {
     settle(world);
     world.run_for(500);
@@ -15,7 +16,7 @@ fn pair(world: &mut World) -> (Replica<sim_disk::MemDisk>, Replica<sim_disk::Mem
     (take(&leader), take(&follower), follower)
 }
 
-/// What is for one member, in order.
+/// The messages for one node, in order.
 fn to(effects: &[Effect], member: u64) -> Vec<Vec<u8>> {
     let bytes = |effect: &Effect| match effect {
         Effect::Send { to, bytes, .. } if to.0 == member => Some(bytes.clone()),
@@ -43,7 +44,7 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
     let leading = world.leader().unwrap();
     let (mut leader, mut follower, following) = pair(&mut world);
     let now = Millis(world.now + 1);
-    // Writes that follow each other: the second brings the commit of the first.
+    // Consecutive writes: each append carries the commit index of the previous write.
     for n in 1..=3u64 {
         leader.handle(now, Input::Propose { id: ProposalId(n), command: put(n, "k", &n.to_string(), None) });
         let appends = to(&leader.outbox(now), following);
@@ -58,7 +59,7 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
         let acknowledgements = to(&follower.persist(now).unwrap(), leading);
         assert_eq!(acknowledgements.len(), 1);
         assert_eq!(follower.view().revision(), before, "nothing is applied yet");
-        // What comes in between waits, and there is nothing to be done twice.
+        // Input that arrives mid-round is queued, and no step is repeated.
         follower.handle(now, Input::Tick);
         assert!(follower.outbox(now).is_empty() && follower.persist(now).unwrap().is_empty());
         follower.advance(now).unwrap();

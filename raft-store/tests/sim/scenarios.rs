@@ -18,7 +18,7 @@ pub fn grown(mut world: World, voters: &[u64], learners: &[u64]) -> World {
     world
 }
 
-/// Proposes at the leader and waits for the answer.
+/// Proposes at the leader and waits for the result.
 pub fn propose(world: &mut World, command: Command) -> Outcome {
     let leader = world.leader().expect("somebody leads");
     propose_at(world, leader, command)
@@ -63,7 +63,7 @@ pub fn three_that_write(sequence: u64) -> World {
     world
 }
 
-/// One more write, that all have applied.
+/// Makes one more write, and waits until all nodes have applied it.
 #[cfg(feature = "planted-bugs")]
 pub fn write_on(world: &mut World, sequence: u64) {
     propose(world, put(sequence, "k", &sequence.to_string(), None));
@@ -102,7 +102,7 @@ fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
 #[test]
 fn a_new_learner_gets_the_state_by_snapshot_and_can_be_promoted() {
     let mut world = world(4, &[2, 3], &[]);
-    // Nobody feeds it: raft has to.
+    // Block all feeds, so that Raft has to send the snapshot.
     world.muted.extend(1..=4);
     world.isolate(4);
     for n in 1..=600 {
@@ -126,7 +126,7 @@ fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch
     world.isolate(behind);
     let before = world.view(behind).revision();
     (1..=400).for_each(|n| drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None))));
-    // For so long entries are kept for it.
+    // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     propose(&mut world, put(401, "k", "401", None));
     let sent = world.bulk_sent;
@@ -332,7 +332,7 @@ fn a_failed_sync_stops_the_replica_and_acknowledges_nothing() {
     assert!(matches!(replica.advance(Millis(9_999)), Err(Fatal::Stopped)));
 }
 
-/// Only the last batch may be torn. One that rots before it was promised to others.
+/// Only the last batch can be torn. A corrupted earlier batch was already acknowledged to other nodes.
 #[test]
 pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
     let mut world = world(3, &[2, 3], &[]);
@@ -404,7 +404,7 @@ fn a_leader_with_a_slow_disk_hands_over() {
     world.nodes.get_mut(&old).unwrap().slow_until = u64::MAX;
     world.run_for(3_000);
     assert_eq!(world.leader(), Some(old), "a slow disk that nothing is written to hurts nobody");
-    // Between these writes are many rounds that write nothing: they make the disk no faster.
+    // Many rounds between these writes write nothing. They must not count as fast syncs.
     for sequence in 1..=u64::from(timing::SLOW_SYNCS) {
         world.input(
             old,
@@ -413,7 +413,7 @@ fn a_leader_with_a_slow_disk_hands_over() {
                 command: put(sequence, "k", &sequence.to_string(), None),
             },
         );
-        // Longer than its disk takes: what comes meanwhile is written at once.
+        // Wait longer than a sync takes, because writes that arrive during one are batched.
         world.run_for(400);
     }
     assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
@@ -446,7 +446,7 @@ fn who_lags_and_answers_is_sent_what_it_lacks_and_no_snapshot() {
     let late = (1..=3).find(|id| *id != leader).unwrap();
     let sent = world.bulk_sent;
     for burst in 0..5 {
-        // It gets no processor for as long as many writes take, and is still thought to be there.
+        // Pause the follower for many writes, but briefly enough that it still counts as responsive.
         world.nodes.get_mut(&late).unwrap().paused_until = world.now + 700;
         for n in 1..=70 {
             let n = burst * 70 + n;
@@ -460,7 +460,7 @@ fn who_lags_and_answers_is_sent_what_it_lacks_and_no_snapshot() {
     assert_eq!(world.bulk_sent, sent);
 }
 
-/// More than a replica of these settings keeps for nobody.
+/// Writes more than a replica with these settings keeps in memory when no peer needs it.
 fn write_much(world: &mut World, from: u64) {
     for n in from..from + 70 {
         let value = format!("{n} {}", "x".repeat(300));
@@ -475,7 +475,7 @@ fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() 
     let (old, sent) = (world.leader().unwrap(), world.bulk_sent);
     world.crash(old);
     assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
-    // Its first look at who is there.
+    // Let the new leader check its peers' activity once.
     world.run_for(100);
     write_much(&mut world, 1);
     world.restart(old);
@@ -485,14 +485,14 @@ fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() 
 
 #[test]
 fn an_observer_that_lags_is_fed_entries_and_no_state() {
-    // A seed with which it keeps its feeder: another would have to give it what that one has kept for it.
+    // With this seed the observer keeps its feeder. Another feeder would not have kept the entries for it.
     let mut world = grown(World::new(2, 4), &[2, 3], &[]);
     let pieces = |world: &World| world.fed.get("piece").copied().unwrap_or(0);
     assert!(world.run_until(5_000, |w| w.status(4).is_some_and(|status| status.fed_by.is_some())));
     settle(&mut world);
     let feeder = |world: &World| world.status(4).and_then(|status| status.fed_by).map(|fed| fed.feeder);
     let (before, by) = (pieces(&world), feeder(&world));
-    // Less than what makes a feeder silent.
+    // Shorter than the feeder timeout.
     world.nodes.get_mut(&4).unwrap().paused_until = world.now + 500;
     write_much(&mut world, 1);
     assert!(world.view(1).revision().0 - world.view(4).revision().0 > 60);

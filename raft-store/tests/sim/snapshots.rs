@@ -5,7 +5,7 @@ use raft_store::*;
 use crate::scenarios::{propose, put, settle, world};
 use crate::world::{CALM, Faults, World};
 
-/// A follower is away until it needs a snapshot. Counts on from `sequence`.
+/// Isolates a follower until it needs a snapshot. The writes continue from `sequence`.
 fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
     world.isolate(behind);
     for _ in 0..300 {
@@ -13,7 +13,7 @@ fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
         let value = format!("{sequence} {}", "x".repeat(200));
         propose(world, put(*sequence, &format!("k{}", *sequence % 20), &value, None));
     }
-    // For so long entries are kept for it.
+    // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     *sequence += 1;
     propose(world, put(*sequence, "k", "v", None));
@@ -25,7 +25,7 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         ["snapshot broken on its way", "snapshot that came and counts as broken", "snapshot that came twice"];
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
-    // Nobody feeds it: raft has to.
+    // Block all feeds, so that Raft has to send the snapshot.
     world.muted.extend(1..=3);
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     let mut sequence = 0;
@@ -36,7 +36,7 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         world.cut.clear();
         let leader = world.leader().unwrap();
         let revision = world.view(leader).revision();
-        // It must not wait until a snapshot of which nobody heard is given up.
+        // This must not take until the timeout for an unreported snapshot.
         assert!(
             world.run_until(10_000, |w| w.view(behind).revision() >= revision),
             "in round {round}: {:?}",
@@ -50,7 +50,7 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         );
         world.faults = CALM;
         settle(&mut world);
-        // What came late a second time changed nothing.
+        // A late duplicate changes nothing.
         world.run_for(500);
         assert_eq!(world.view(behind).hash(), world.view(leader).hash());
         let peers = world.status(leader).unwrap().peers;

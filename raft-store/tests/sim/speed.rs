@@ -4,7 +4,7 @@ use raft_store::*;
 
 use crate::world::World;
 
-/// Five voters, no fault, nobody looks, ten operations a second, of which seven are writes.
+/// The workload: five voters, no faults, no checkers, and ten operations a second, of which seven are writes.
 const OPERATION_MS: u64 = 100;
 const WRITES: u64 = 7;
 const SESSION: SessionId = SessionId(1);
@@ -21,7 +21,7 @@ fn operation(world: &mut World, number: u64, written: &mut u64) {
     world.input(leader, Input::Propose { id: ProposalId(number), command });
 }
 
-/// How fast it is when nothing is looked at.
+/// Measures the speed without checkers.
 fn plain(virtual_ms: u64) -> String {
     let mut world = World::new(1, 0);
     (world.roomy, world.ticks_together) = (true, 3);
@@ -48,7 +48,7 @@ fn plain(virtual_ms: u64) -> String {
     times
 }
 
-/// Real time and this thread's share of a core, in nanoseconds: on a machine that does other things the second one counts.
+/// Wall-clock time and this thread's CPU time in nanoseconds. On a busy machine, only the CPU time is meaningful.
 struct Cost {
     real: std::time::Instant,
     core: u64,
@@ -62,7 +62,7 @@ impl Cost {
         Cost { real: std::time::Instant::now(), core }
     }
 
-    /// How many times faster than real time so much virtual time was, by the clock and by the core.
+    /// The speedup of `virtual_ms` over real time, by wall-clock time and by CPU time.
     fn times(&self, virtual_ms: u64) -> String {
         let now = Cost::now();
         let times = |nanos: f64| virtual_ms as f64 * 1e6 / nanos;

@@ -5,7 +5,7 @@ use raft_store::*;
 use crate::scenarios::{answer, grown, propose, put, settle};
 use crate::world::World;
 
-/// Three voters that have the same; commands within 40 ms follow each other.
+/// Three voters in sync, with a `stream_ms` of 40.
 fn streaming() -> World {
     let mut world = grown(World::new(2, 3), &[2, 3], &[]);
     settle(&mut world);
@@ -13,7 +13,7 @@ fn streaming() -> World {
     world
 }
 
-/// So many writes, each after the answer to the one before.
+/// Makes these writes sequentially, each after the response to the previous one.
 fn stream(world: &mut World, leader: u64, numbers: std::ops::RangeInclusive<u64>) {
     for n in numbers {
         let id = world.clients.fresh_proposal();
@@ -46,7 +46,7 @@ fn writes_that_follow_each_other_carry_the_commits_of_those_before() {
     let before = world.appends;
     stream(&mut world, leader, 3..=62);
     let sent = world.appends - before;
-    // Told of each commit by itself they would be sent 120 more.
+    // Separate commit notifications would take 120 more messages.
     assert!((120..180).contains(&sent), "sixty to each, and what ticks tell: {sent}");
     world.run_for(50);
     assert_eq!(behind(&world), Vec::<u64>::new());

@@ -16,13 +16,14 @@ const PREFIX: &[u8] = b"brief/";
 
 #[derive(Default)]
 pub struct Times {
-    /// What each node's clock showed when a revision was first shown: that one, or an earlier one that nobody showed alone.
+    /// Every node's clock when a revision first became visible in a view. The times also apply to earlier
+    /// revisions that no view showed separately.
     shown: BTreeMap<Revision, BTreeMap<u64, Millis>>,
-    /// Who led in a term, and its clock when it began.
+    /// The leader of each term, and its clock when it was elected.
     led: BTreeMap<u64, (u64, Millis)>,
     seen: Revision,
     epoch: Epoch,
-    /// Keys that went because their time was over.
+    /// The number of expired keys.
     pub expired: u64,
 }
 
@@ -30,7 +31,8 @@ pub fn key(brief: u64) -> Key {
     Key::from(format!("brief/{brief}"))
 }
 
-/// Writes a key for so many seconds; 0: to stay. The value says which, and the same bytes come often.
+/// Writes a key with a TTL of `seconds`, or without one if that is 0. The value is the TTL, so the same value
+/// is often rewritten.
 pub fn write(brief: u64, seconds: u32) -> Op {
     let (key, value) = (key(brief), Value::from(seconds.to_string()));
     match seconds {
@@ -43,21 +45,21 @@ fn seconds(entry: &Entry) -> u64 {
     String::from_utf8_lossy(entry.value()).parse().unwrap()
 }
 
-/// Keys that have a time and are still there.
+/// The keys with a TTL that have not expired yet.
 pub fn left(view: &View) -> Vec<Key> {
     let timed = view.prefix(PREFIX, None).filter(|entry| seconds(entry) > 0);
     timed.map(|entry| Key::from(entry.key())).collect()
 }
 
-/// A node began to lead.
+/// Records that a node became the leader.
 pub fn leads(world: &mut World, id: u64, term: u64) {
     let clock = world.clock(id);
     world.times.led.entry(term).or_insert((id, clock));
 }
 
-/// A replica shows this view.
+/// Checks a view that a replica has just applied.
 pub fn applied(world: &mut World, view: &View) {
-    // Nobody showed a revision as new as these before: the epoch in which they came is none of before.
+    // No earlier view had these revisions, so they cannot come from an epoch before the last one seen.
     let epochs = world.times.epoch..=view.epoch();
     world.times.epoch = world.times.epoch.max(view.epoch());
     let seen = world.times.seen;
@@ -67,7 +69,7 @@ pub fn applied(world: &mut World, view: &View) {
     world.times.seen = view.revision();
     let clocks: BTreeMap<u64, Millis> = world.nodes.keys().map(|id| (*id, world.clock(*id))).collect();
     world.times.shown.insert(view.revision(), clocks);
-    // What was compacted meanwhile nobody saw.
+    // Changes that were compacted in the meantime cannot be checked.
     let Ok(changes) = view.changes(seen.max(view.floor())) else { return };
     for change in changes.filter(|change| change.after.is_none() && change.key().starts_with(PREFIX)) {
         let before = change.before.as_ref().unwrap();
@@ -86,7 +88,7 @@ pub fn applied(world: &mut World, view: &View) {
 }
 
 impl Times {
-    /// How long the leader of a term can have counted by now what was written at `revision`.
+    /// The longest that the leader of `term` can have been counting the TTL of a key written at `revision`.
     fn counted(&self, world: &World, term: u64, revision: Revision) -> Option<u64> {
         let (leader, began) = self.led.get(&term)?;
         let (_, clocks) = self.shown.range(revision..).next()?;
@@ -95,7 +97,7 @@ impl Times {
     }
 }
 
-/// Three voters, messages that take up to 100 ms, and a key written for one second; and the last index of its leader.
+/// Three voters, message delays of up to 100 ms, and a key with a one-second TTL. Also returns the leader's last index.
 fn three_and_a_key() -> (World, u64) {
     let mut world = scenarios::world(3, &[2, 3], &[]);
     scenarios::propose(&mut world, transact(1, write(0, 1)));
@@ -119,7 +121,7 @@ pub fn a_key_stays_if_it_was_written_again_and_that_had_not_applied_when_its_rem
     let (mut world, held) = three_and_a_key();
     assert!(world.run_until(3_000, |world| last_index(world) > held), "its removal is proposed");
     let proposed = world.now;
-    // The same again, up to shortly before.
+    // Repeat the run, up to shortly before that moment.
     let (mut world, held) = three_and_a_key();
     world.run_for(proposed - 15 - world.now);
     let (leader, id) = (world.leader().unwrap(), world.clients.fresh_proposal());

@@ -7,7 +7,7 @@ use raft_store::*;
 
 use crate::world::{Event, World};
 
-/// Three of the oldest binary, with leaders that raise the version as the agent's do.
+/// Three nodes with the oldest binary, whose leaders raise the cluster version as the agent does.
 fn three_old() -> World {
     three_of(version::OLDEST)
 }
@@ -22,7 +22,7 @@ fn three_of(newest: Version) -> World {
     world
 }
 
-/// The node runs our binary from now on.
+/// Restarts the node with the current binary.
 fn upgrade(world: &mut World, id: u64) {
     world.crash(id);
     world.binaries.remove(&id);
@@ -47,7 +47,7 @@ fn a_cluster_is_raised_when_its_last_member_is_upgraded_and_not_before() {
     }
     upgrade(&mut world, 1);
     assert_eq!(versions(&world), [Supported::OURS.newest.0; 3]);
-    // What is raised stays so, also through a snapshot and a restart.
+    // The raised version survives a snapshot and a restart.
     (1..=3).for_each(|id| upgrade(&mut world, id));
     assert_eq!(versions(&world), [Supported::OURS.newest.0; 3]);
 }
@@ -72,7 +72,7 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     let (old, newer) = (version::OLDEST, version::KERNEL_PROBES);
     let mut world = three_of(old);
     world.piloted = false;
-    // Somebody raises it all the same, while one is old.
+    // Force a version raise while one node still has the old binary.
     (1..=2).for_each(|id| upgrade(&mut world, id));
     world.run_until(5_000, |w| w.leader().is_some());
     let leader = world.leader().unwrap();

@@ -36,7 +36,7 @@ fn a_change_is_refused_while_another_one_is_still_joint() {
     let other = 6 - leader - out;
     let begun =
         change(&mut world, vec![MemberChange::Remove(NodeId(out)), MemberChange::AddVoter(NodeId(4))]);
-    // It may be over after a few milliseconds.
+    // Poll every millisecond, because the joint configuration may last only a few.
     let is_joint = |world: &mut World| {
         world.run_for(1);
         world.status(leader).unwrap().joint

@@ -40,11 +40,11 @@ pub fn turn(world: &mut World) {
 }
 
 impl Watcher {
-    /// Takes what a view knows after its own place; true if it had to list anew.
+    /// Applies the view's changes after the watcher's revision. Returns true if it had to list again.
     fn resume(&mut self, view: &View) -> bool {
         let at = Revision(self.picture.at);
         if view.revision() < at {
-            // A node that lags: the future yields nothing, not something old.
+            // On a lagging node, a watch from a future revision must yield nothing, not old changes.
             let future = view.changes(at).map(|changes| changes.count());
             assert!(matches!(future, Ok(0) | Err(_)), "A4: old changes for a watch of the future");
             return false;
@@ -73,7 +73,7 @@ fn listed(view: &View) -> BTreeMap<Key, Entry> {
     view.prefix(b"", None).map(|entry| (Key::from(entry.key()), entry.clone())).collect()
 }
 
-/// A5: at the end everybody's picture is the list.
+/// A5: at the end, every watcher's state matches the list.
 pub fn verify(world: &mut World, view: &View) {
     let listed = listed(view);
     for watcher in &mut world.watchers.all {

@@ -29,9 +29,9 @@ use clock::Clock;
 use nodes::Nodes;
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
-/// Version and cluster before the message (docs/formats/raft-store.md).
+/// The size of the version and cluster ID that precede a message (docs/formats/raft-store.md).
 pub const ENVELOPE: usize = 17;
-/// The version of a feed's envelope, and its messages by number.
+/// The envelope version of feed messages. Their names follow, by variant number.
 const FEED: u8 = 2;
 const FEED_KINDS: [&str; 12] = [
     "subscribe",
@@ -64,7 +64,7 @@ pub enum Event {
         to: u64,
         ok: bool,
     },
-    /// A process that was asleep may go on.
+    /// A paused process may resume.
     Woken(u64),
     Restart(u64),
     Client,
@@ -76,17 +76,17 @@ pub struct Faults {
     pub loss: f64,
     pub duplicate: f64,
     pub max_delay_ms: u64,
-    /// Part of the messages that take up to five seconds.
+    /// The fraction of messages that are delayed by up to five seconds.
     pub clog: f64,
-    /// Part of the messages that are altered on their way. (Real ones are not: QUIC's AEAD drops them.)
+    /// The fraction of messages that are corrupted in transit. (In production, QUIC's AEAD drops those.)
     pub garble: f64,
-    /// Part of the messages that come with a forged one.
+    /// The fraction of messages that are accompanied by a forged one.
     pub forge: f64,
-    /// Part of the snapshots whose connection breaks, or that come twice.
+    /// The fraction of snapshots whose connection breaks, or that arrive twice.
     pub broken: f64,
-    /// Part of the machines that another one takes for dead, for some seconds, though they answer.
+    /// The fraction of healthy peers that a node falsely suspects for a few seconds.
     pub slander: f64,
-    /// Part of the rounds in which the power goes between the early messages and the disk.
+    /// The fraction of rounds in which power fails between the early messages and the sync.
     pub between: f64,
 }
 
@@ -108,23 +108,23 @@ pub struct Node {
     pub boots: u64,
     pub advance_due: bool,
     pub paused_until: u64,
-    /// What came for it while it was paused.
+    /// The input that arrived while the node was paused.
     pub unread: Vec<Unread>,
     /// A round that waits for its disk.
     pub stall: Option<Stall>,
-    /// Until then each of its syncs takes `slow_ms`.
+    /// Until this time, each of the node's syncs takes `slow_ms`.
     pub slow_until: u64,
     pub slow_ms: u64,
-    /// Damaged or wiped: never to be started again.
+    /// The disk is damaged or wiped, so the node is never restarted.
     pub broken: bool,
-    /// Until then it gets little of the processor: its clock runs, and it comes late to everything.
+    /// Until this time the node is starved of CPU: its clock runs, but it handles everything late.
     pub starved_until: u64,
     pub clock: Clock,
-    /// Whom it was told to answer, and whom not to; since when.
+    /// When the node's peers were last checked, and the responsive and suspected peers that it was given.
     pub told: Option<(u64, [Vec<NodeId>; 2])>,
-    /// When the next `advance` that it asked for is planned; never: `u64::MAX`.
+    /// The time of the next `advance` that the replica requested, or `u64::MAX` if there is none.
     pub due: u64,
-    /// Rounds in a row, without an input between them, after which it was due at once.
+    /// The number of consecutive rounds, with no input in between, after which the replica was due again immediately.
     pub overdue: u32,
 }
 
@@ -134,18 +134,19 @@ pub struct World {
     pub nodes: Nodes,
     pub faults: Faults,
     pub cut: BTreeSet<(u64, u64)>,
-    /// Whose feeds are lost on their way, though all else arrives.
+    /// Nodes whose outgoing feed messages are dropped, while their other messages arrive.
     pub muted: BTreeSet<u64>,
-    /// Who is healed while all others stay as they are: nothing happens to these, nor between them.
+    /// The healed nodes. No faults affect them or the links between them, while all other nodes stay faulty.
     pub core: BTreeSet<u64>,
     pub checks: Checks,
-    /// Replicas are meant to differ: nobody looks.
+    /// Replicas are expected to diverge, so their states are not checked.
     pub apart: bool,
-    /// Nobody looks at anything: for measurements.
+    /// Disables all checkers, for measurements.
     pub blind: bool,
-    /// Ticks that are given out at once: three while a driver hears from others (`agent/src/store/replica_thread.rs`).
+    /// The number of ticks delivered at once. A real driver delivers three while it is receiving messages
+    /// (`agent/src/store/replica_thread.rs`).
     pub ticks_together: u64,
-    /// Production's sizes of segments and snapshots, not ones that make many.
+    /// Uses production's segment and snapshot sizes, instead of small ones that produce many files.
     pub roomy: bool,
     pub clients: Clients,
     pub watchers: Watchers,
@@ -155,28 +156,28 @@ pub struct World {
     pub reads: Vec<(u64, ReadId, Result<Revision, ReadFailure>)>,
     pub epochs: Vec<(u64, Epoch)>,
     pub bulk_sent: u64,
-    /// Appends that left, with entries or to tell of a commit.
+    /// The number of appends sent, with entries or only a commit index.
     pub appends: u64,
-    /// Messages of feeds, by kind.
+    /// The number of feed messages, by kind.
     pub fed: BTreeMap<&'static str, u64>,
     /// The autopilots of leaders, by leader and term.
     pub pilots: BTreeMap<(u64, u64), raft_store::autopilot::Autopilot>,
     pub piloted: bool,
-    /// The newest cluster version that a node's binary supports, where it is not ours.
+    /// The newest cluster version that a node's binary supports, if that is not the current binary.
     pub binaries: BTreeMap<u64, Version>,
-    /// What was done to the cluster, by kind.
+    /// Counts of the injected faults and other events, by kind.
     pub done: BTreeMap<String, u64>,
     agenda: Agenda,
     seed: u64,
 }
 
 impl World {
-    /// Node 1 begins a cluster; 2 to `size` wait to be added.
+    /// Node 1 creates a cluster. Nodes 2 to `size` wait to be added.
     pub fn new(seed: u64, size: u64) -> World {
         World::of_binaries(seed, size, BTreeMap::new())
     }
 
-    /// The same, with other binaries on some nodes.
+    /// Like `new`, with other binaries on some nodes.
     pub fn of_binaries(seed: u64, size: u64, binaries: BTreeMap<u64, Version>) -> World {
         let mut world = World {
             now: 0,
@@ -249,14 +250,14 @@ impl World {
             config.snapshot_every_bytes = 48 << 10;
             // Some snapshots take several steps.
             config.snapshot_step_bytes = 16 << 10;
-            // And states that are fed several pieces.
+            // Snapshots in feeds take several chunks.
             config.feed_piece_bytes = 8 << 10;
             config.trailing_bytes = 8 << 10;
             config.segment_bytes = 16 << 10;
         }
-        // In every other three runs no state is small enough for a message.
+        // In alternating groups of three seeds, no state is small enough for a single message.
         config.snapshot_message_bytes = [u64::MAX, 0][(self.seed / 3 % 2) as usize];
-        // Messages take milliseconds here. With production's value writes seldom follow each other.
+        // Simulated messages take milliseconds, so with production's value few writes would count as consecutive.
         config.stream_ms = [timing::STREAM_MS, 12, 40][(self.seed % 3) as usize];
         config.supported = self.supported(id);
         config
@@ -287,7 +288,7 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until `done`, at most so long.
+    /// Runs until `done` is true or the time is up, and returns whether it is true.
     pub fn run_until(&mut self, milliseconds: u64, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + milliseconds;
         while self.now < end && !done(self) {
@@ -324,7 +325,7 @@ impl World {
 
     fn tick(&mut self, id: u64) {
         let (clock, together) = (&self.nodes[&id].clock, self.ticks_together);
-        // A driver's timers go by the same clock.
+        // A driver's timers use the node's clock too.
         if let Some(until) = clock.stands_until(self.now) {
             return self.at(until, Event::Tick(id));
         }
@@ -334,7 +335,7 @@ impl World {
         (0..together).for_each(|_| self.input(id, Input::Tick));
     }
 
-    /// How long a machine that gets little of the processor lets wait what it could do.
+    /// A random scheduling delay for a node that is starved of CPU, and zero otherwise.
     fn lateness(&mut self, id: u64) -> u64 {
         if self.nodes[&id].starved_until <= self.now {
             return 0;
@@ -343,7 +344,7 @@ impl World {
         self.rng.random_range(10..400)
     }
 
-    /// Whether there is a process, awake or not.
+    /// Whether the node's process is running or paused.
     pub fn runs(&self, id: u64) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.replica.is_some())
     }
@@ -354,11 +355,11 @@ impl World {
 
     /// A node's own clock.
     pub fn clock(&self, id: u64) -> Millis {
-        // Who is no more has none; what it led is judged as if its clock were right.
+        // A node that no longer exists has no clock, so its terms as leader are checked against true time.
         self.nodes.get(&id).map_or(Millis(self.now), |node| node.clock.shows(self.now))
     }
 
-    /// To whom sleeps it comes when it wakes.
+    /// Passes an input to a node. A paused node gets it when it resumes.
     pub fn input(&mut self, id: u64, input: Input) {
         let Some(node) = self.nodes.get(&id).filter(|node| node.replica.is_some()) else { return };
         if node.paused_until > self.now {
@@ -399,7 +400,7 @@ impl World {
         self.nodes.iter().filter_map(leading).max().map(|(_, id)| id)
     }
 
-    /// The members after the newest entry that anybody has applied.
+    /// The membership at the highest index that any node has applied.
     pub fn members(&self) -> Members {
         self.checks.members.clone()
     }
@@ -426,7 +427,7 @@ impl World {
     }
 }
 
-/// A hash of what is written into it.
+/// A `fmt::Write` sink that hashes its input.
 struct Written(u64);
 
 impl std::fmt::Write for Written {

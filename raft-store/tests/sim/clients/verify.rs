@@ -4,12 +4,13 @@
 use super::*;
 use raft_store::check::linear::{Undecided, within};
 
-/// A search for an order that takes more steps than this says nothing.
+/// The step limit of the linearizability search, beyond which the result is undecided.
 const STEPS: usize = 300_000;
 
 impl Clients {
-    /// Everything acknowledged is there, made once, at the revision that was told, whole. Each hot key was a register; for so many the search
-    /// was given up.
+    /// Checks that every acknowledged write is present, and was applied once, atomically and at the reported
+    /// revision. Also checks that each contended key is linearizable, and returns the number of keys for
+    /// which that was undecided.
     pub fn verify(&self, world: &World, view: &View) -> u64 {
         let counts = world.checks.counts();
         for Acked { key, revision, changes } in &self.acked {
@@ -32,7 +33,7 @@ impl Clients {
         let mut undecided = 0;
         for (hot, operations) in &self.hot {
             let mut all = operations.clone();
-            // What was never answered may have happened or not.
+            // A request without a result may or may not have taken effect.
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));
             all.extend(unanswered.filter_map(Request::as_unknown));
             let found = within(&all, STEPS);
@@ -44,14 +45,14 @@ impl Clients {
         undecided
     }
 
-    /// C3: what was written last to stay is there. L1: nothing else is.
+    /// C3: a TTL key whose last write had no TTL still exists. L1: all others have expired.
     fn times_are_over(&self, view: &View) {
         let left = crate::times::left(view);
         assert!(left.is_empty(), "L1: {left:?} are past their time and still there");
         for (brief, (revision, least, seconds)) in &self.brief {
             let key = crate::times::key(*brief);
             let entry = view.get(&key.0);
-            // Later ones are of closed sessions, and were never answered.
+            // Any later writes come from closed sessions, and never got a result.
             let is_there = entry.is_some_and(|entry| entry.mod_revision() >= *least);
             let overtaken = self.undecided.iter().any(|request| request.writes_for_a_time(*brief));
             assert!(
@@ -61,7 +62,7 @@ impl Clients {
         }
     }
 
-    /// A3: nothing of a session was applied after it had ended.
+    /// A3: no request was applied after its session was closed.
     fn sessions_ended(&self, world: &World) {
         for (revision, key, after) in world.checks.changes() {
             let Some(ended) = writer(key, after).and_then(|session| self.ended.get(&session)) else {
@@ -78,7 +79,7 @@ impl Request {
     }
 }
 
-/// Whose session wrote it, if that can be told.
+/// The session that made this write, if that can be determined.
 fn writer(key: &Key, after: Option<&Entry>) -> Option<SessionId> {
     let key = std::str::from_utf8(&key.0).ok()?;
     let number = |text: &str| text.parse::<u64>().ok();

@@ -9,10 +9,11 @@ use super::Event;
 const RING_MS: u64 = 128;
 
 pub struct Agenda {
-    /// The first time that is not over.
+    /// The earliest time that has not passed yet.
     now: u64,
     ring: Vec<VecDeque<Event>>,
-    /// From `now + RING_MS` on. They come into the ring before any other of their time can.
+    /// Events at or after `now + RING_MS`. They move into the ring before any other event for their time can
+    /// be added there.
     later: BTreeMap<u64, VecDeque<Event>>,
 }
 
@@ -22,7 +23,7 @@ impl Agenda {
         Agenda { now: 0, ring, later: BTreeMap::new() }
     }
 
-    /// What is over happens now.
+    /// Schedules an event. A time in the past means now.
     pub fn add(&mut self, time: u64, event: Event) {
         let time = time.max(self.now);
         match time - self.now {
@@ -31,11 +32,11 @@ impl Agenda {
         }
     }
 
-    /// The next one and its time, if that is not after `end`.
+    /// The next event and its time, unless that is after `end`.
     pub fn next(&mut self, end: u64) -> Option<(u64, Event)> {
         loop {
             let place = &mut self.ring[(self.now % RING_MS) as usize];
-            // More of this time may be added still.
+            // Do not advance past `end`, because more events may still be added for that time.
             if self.now > end || (self.now == end && place.is_empty()) {
                 return None;
             }

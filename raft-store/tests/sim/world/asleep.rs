@@ -3,21 +3,21 @@
 
 use super::*;
 
-/// What a machine keeps of what nobody reads: Linux' buffer of a UDP socket, as it comes.
+/// How much unread data a node buffers: the default size of a UDP socket's buffer on Linux.
 const SOCKET_BYTES: usize = 208 << 10;
-/// A snapshot's connection ends when the other side says nothing for so long (`agent/src/timing.rs`, `MESH_IDLE`).
+/// The idle timeout of a snapshot's connection (`MESH_IDLE` in `agent/src/timing.rs`).
 const IDLE_MS: u64 = 3_000;
 
-/// What came for a process while it was asleep.
+/// An input that arrived while the process was paused.
 pub struct Unread {
     input: Input,
-    /// Who waits to hear that its snapshot came.
+    /// For a snapshot, the sender that waits for the delivery report.
     sent_by: Option<u64>,
 }
 
-/// A round whose sync takes long.
+/// A round that is blocked on a slow sync.
 pub struct Stall {
-    /// What waits for it.
+    /// The effects that wait for the sync.
     effects: Vec<Effect>,
     took_ms: u64,
     /// The disk as it was when the sync began.
@@ -25,14 +25,14 @@ pub struct Stall {
 }
 
 impl Node {
-    /// Whether something waits since it slept.
+    /// Whether input or a stalled round is left over from a pause.
     pub(super) fn has_slept(&self) -> bool {
         !self.unread.is_empty() || self.stall.is_some()
     }
 }
 
 impl World {
-    /// Nothing of the round leaves, and nothing that comes is read, before the disk is done.
+    /// Blocks the node until its sync completes: the round's effects are withheld, and no input is read.
     pub(super) fn stall(&mut self, id: u64, effects: Vec<Effect>, disk: MemDisk) {
         let node = self.nodes.get_mut(&id).unwrap();
         let took_ms = node.slow_ms;
@@ -51,7 +51,8 @@ impl World {
         self.ends_round(id, effects);
     }
 
-    /// The power goes while a disk is being waited for: it had all of it, or what it had before and some of the rest.
+    /// Power fails during a slow sync. The disk has either the whole write, or its earlier contents and some
+    /// of the rest.
     pub(super) fn cut_off_sync(&mut self, id: u64) {
         let stall = self.nodes.get_mut(&id).unwrap().stall.take();
         if let Some(Stall { disk, .. }) = stall
@@ -90,7 +91,7 @@ impl World {
         }
     }
 
-    /// It is read when the process wakes. Time that passes is not kept: a driver that was asleep counts one tick.
+    /// Queues an input until the process resumes. Ticks are not queued, because a driver counts a pause as one tick.
     pub(super) fn keep_for(&mut self, id: u64, unread: Unread) {
         let node = self.nodes.get_mut(&id).unwrap();
         let length = |unread: &Unread| match &unread.input {
@@ -116,14 +117,14 @@ impl World {
         }
     }
 
-    /// It goes on: with what came before anything that comes now.
+    /// Resumes a process. Its queued input is handled before any new input.
     pub(super) fn awaken(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         if !node.has_slept() {
             return;
         }
         if node.paused_until > self.now {
-            // It was put to sleep again.
+            // The pause was extended.
             let wakes = node.paused_until;
             return self.at(wakes, Event::Woken(id));
         }
@@ -135,7 +136,7 @@ impl World {
         }
     }
 
-    /// The process ended: its connections end with it, and all that waited in them.
+    /// Drops the queued input of a process that has exited, because its connections close with it.
     pub(super) fn forget_unread(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.stall = None;

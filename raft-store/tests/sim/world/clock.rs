@@ -2,21 +2,21 @@
 
 use raft_store::Millis;
 
-/// Thousandths of true time that a clock of the right rate runs in one.
+/// The rate of an accurate clock, in thousandths of true time.
 const TRUE: u64 = 1_000;
 
 #[derive(Debug)]
 pub struct Clock {
-    /// In thousandths of the true one's.
+    /// The clock's rate, in thousandths of true time.
     rate: u64,
-    /// It showed this …
+    /// The clock's reading at `since`.
     shown: u64,
-    /// … at this true time, until which it stands still.
+    /// The true time of that reading. If it is in the future, the clock is stopped until then.
     since: u64,
 }
 
 impl Clock {
-    /// One that is right.
+    /// An accurate clock.
     pub fn right() -> Clock {
         Clock { rate: TRUE, shown: 0, since: 0 }
     }
@@ -25,17 +25,17 @@ impl Clock {
         Millis(self.shown + now.saturating_sub(self.since) * self.rate / TRUE)
     }
 
-    /// The true time at which it will surely show this.
+    /// A true time by which the clock will certainly have reached `shown`.
     pub fn when(&self, shown: Millis) -> u64 {
         self.since + shown.0.saturating_sub(self.shown) * TRUE / self.rate + 1
     }
 
-    /// How long so much of its time takes.
+    /// How much true time `ms` milliseconds on this clock take.
     pub fn takes(&self, ms: u64) -> u64 {
         ms * TRUE / self.rate
     }
 
-    /// Until when it stands still.
+    /// If the clock is stopped, the time at which it resumes.
     pub fn stands_until(&self, now: u64) -> Option<u64> {
         (self.since > now).then_some(self.since)
     }
@@ -45,7 +45,7 @@ impl Clock {
         self.rate = rate;
     }
 
-    /// Its machine slept, and it counted on.
+    /// Jumps ahead, as if the machine was suspended while the clock kept counting.
     pub fn jump(&mut self, now: u64, ms: u64) {
         self.begin_anew(now);
         self.shown += ms;

@@ -6,13 +6,13 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::*;
 
-/// One answer to a proposal of so many is looked at: each look opens the store of every voter.
+/// Only one in this many responses to proposals is checked, because each check opens every voter's store.
 const ANSWERS_LOOKED_AT: u64 = 40;
-/// Who asks what a copy of a disk holds: nobody's id.
+/// An unused node ID, for the sender of queries to a disk's copy.
 const ASKER: u64 = u64::MAX / 2;
 
 impl World {
-    /// C5: what a node would have after the worst power cut at this moment is not less than it promises.
+    /// C5: checks that everything a node acknowledges would survive the worst power loss at this moment.
     pub(super) fn promises(&self, from: u64, message: &Message, acks_too: bool) {
         match MessageType::from_i32(message.msg_type) {
             _ if message.reject => {}
@@ -34,7 +34,7 @@ impl World {
         let (has_term, has_index) = (left.status().term, left.status().last_index);
         assert!(has_term >= term, "C5: node {id} promises term {term}, and its disk has {has_term}");
         assert!(has_index >= index, "C5: node {id} promises entry {index}, and its disk ends at {has_index}");
-        // An older tail may be as long.
+        // An outdated log tail may have the same length, so check the entry's term too.
         let says = self.status(id).filter(|status| status.last_index == index && index > 0);
         if let Some(entry_term) = says.map(|status| status.last_term) {
             let held = holds(left, index, entry_term);
@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// C3: what a client was told to be done is on the disks of a majority of the voters that committed it.
+    /// C3: checks that a write acknowledged to a client is on the disks of a majority of the voters that committed it.
     pub(super) fn is_safe(&self, leader: u64, proposal: ProposalId, outcome: &Outcome) {
         let is_due =
             proposal.0.is_multiple_of(ANSWERS_LOOKED_AT) && matches!(outcome, Outcome::Applied { .. });
@@ -53,12 +53,12 @@ impl World {
             return;
         }
         let view = self.view(leader);
-        // Which voters committed it cannot be told where they changed in the same round.
+        // If the membership changed in the same round, it is unknown which voters committed the write.
         if self.checks.members_of(NodeId(leader)) != Some(view.members()) {
             return;
         }
         let (index, term) = view.applied();
-        // A disk that was lost since had it, or may have had it.
+        // A disk that has been lost since may have had the entry, so it counts.
         let has = |id: &&NodeId| {
             self.nodes.get(&id.0).is_none_or(|node| node.broken)
                 || self.after_a_power_cut(id.0).is_ok_and(|replica| holds(replica, index, term))
@@ -79,7 +79,8 @@ impl World {
     }
 }
 
-/// Whether a replica's log has this entry, as a leader would ask: does what I have follow on it? (Of what is committed any replica says yes.)
+/// Whether a replica's log has this entry, tested as a leader would, with an empty append that follows it. (A
+/// replica accepts that for any committed index.)
 fn holds(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
     let Status { id, term: newest, last_index, .. } = replica.status();
     if last_index < index {

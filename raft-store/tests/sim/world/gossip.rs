@@ -3,20 +3,21 @@
 
 use super::*;
 
-/// How old a machine's picture of the others may be.
+/// How stale a node's view of its peers may be.
 const LOOK_MS: u64 = 200;
-/// How long it is wrong about one.
+/// How long a false suspicion lasts.
 const WRONG_MS: u64 = 5_000;
 
 impl World {
-    /// Whether a machine hears that another one is there. One that waits for its disk still answers.
+    /// Whether node `id` responds to gossip from `asker`. A node that is blocked on its disk still responds.
     pub fn answers(&self, asker: u64, id: u64) -> bool {
         let Some(node) = self.nodes.get(&id).filter(|node| node.replica.is_some()) else { return false };
         let runs = node.paused_until <= self.now || node.stall.is_some();
         runs && (id == asker || (self.reaches(asker, id) && self.reaches(id, asker)))
     }
 
-    /// Who leads asks the voters that it reaches: whom none of them reaches is dead to them.
+    /// Whether the leader considers a node dead: neither it nor any voter that it can reach gets a response
+    /// from that node.
     pub fn seems_dead(&self, leader: u64, voters: &[NodeId], id: u64) -> bool {
         let mut side = voters.iter().map(|voter| voter.0).filter(|voter| self.answers(leader, *voter));
         !self.answers(leader, id) && !side.any(|voter| self.answers(voter, id))

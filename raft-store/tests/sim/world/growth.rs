@@ -3,7 +3,7 @@
 use super::*;
 
 impl World {
-    /// Adds learners and makes voters until the members are as asked.
+    /// Adds learners and promotes voters until the membership is as requested.
     pub fn grow(&mut self, voters: &[u64], learners: &[u64]) {
         for id in voters.iter().chain(learners) {
             self.change(vec![MemberChange::AddLearner(NodeId(*id))], |s| s.learners.contains(&NodeId(*id)));

@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::*;
 
-/// One acknowledgement of so many is looked at when it leaves: each look opens a store.
+/// Only one in this many acknowledgements is checked when it is sent, because each check opens a store.
 const ACKS_LOOKED_AT: u64 = 200;
 
 impl World {
@@ -14,7 +14,7 @@ impl World {
         !self.cut.contains(&(from, to))
     }
 
-    /// What may happen between these two, or to one machine: nothing among those that are healed.
+    /// The faults that apply between two nodes, or to one node given twice. Healed nodes have none.
     pub(super) fn faults_of(&self, ids: [u64; 2]) -> Faults {
         let healed = ids.iter().all(|id| self.core.contains(id));
         if healed { CALM } else { self.faults }
@@ -86,7 +86,8 @@ impl World {
         }
     }
 
-    /// A snapshot has a connection of its own and comes whole or not at all; but its sender may not hear that it came, and send it again.
+    /// A snapshot has its own connection, and arrives either whole or not at all. Its sender may miss the
+    /// confirmation and send it again.
     fn send_bulk(&mut self, faults: &Faults, from: u64, to: u64, bytes: Vec<u8>) {
         let (time, peer) = (self.now + self.delay(faults), to);
         let breaks = faults.broken > 0.0 && self.rng.random_bool(faults.broken);
@@ -112,13 +113,13 @@ impl World {
         }
     }
 
-    /// A message of raft's, as far as somebody looks at those of its length.
+    /// Decodes a Raft message for checking. Long messages and feed messages are skipped.
     fn said(&self, bytes: &[u8]) -> Option<Message> {
         let skipped = self.blind || bytes.len() > 200 || bytes[0] == FEED;
         if skipped { None } else { Message::decode(&bytes[ENVELOPE..]).ok() }
     }
 
-    /// C5: what leaves before the disk is done promises nothing that is not durable at this very moment.
+    /// C5: checks that messages sent before the sync acknowledge nothing that is not already durable.
     pub(super) fn leaves_early(&self, from: u64, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Send { bytes, .. } = effect
@@ -129,7 +130,7 @@ impl World {
         }
     }
 
-    /// C4: a vote that leaves a node is the only one of its term. C5: it is durable then, as are the entries that are acknowledged.
+    /// C4: a node sends only one vote per term. C5: the vote is durable when it is sent, as are acknowledged entries.
     fn look_at_promises(&mut self, from: u64, to: u64, message: &Message, acks_too: bool) {
         if message.msg_type == MessageType::MsgRequestVoteResponse as i32 && !message.reject {
             self.checks.voted(NodeId(from), message.term, NodeId(to));
@@ -137,13 +138,13 @@ impl World {
         self.promises(from, message, acks_too);
     }
 
-    /// Sends an altered or forged copy beside the true message.
+    /// Sends a corrupted or forged copy in addition to the real message.
     fn spoil(&mut self, faults: &Faults, from: u64, to: u64, bytes: &[u8], bulk: bool) {
         if faults.garble > 0.0 && !bulk && self.rng.random_bool(faults.garble) {
             let mut altered = bytes.to_vec();
             let at = self.rng.random_range(0..altered.len());
-            // The envelope, or all of what it holds: a message that still makes sense would be a member's lie, which raft does
-            // not withstand.
+            // Corrupt the envelope or replace the whole body. A message that is still valid would be a
+            // Byzantine fault, which Raft does not tolerate.
             if self.rng.random_bool(0.5) {
                 altered[at % ENVELOPE] ^= 1 << self.rng.random_range(0..8);
             } else {

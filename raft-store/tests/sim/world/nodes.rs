@@ -8,7 +8,7 @@ use super::Node;
 pub struct Nodes(Vec<(u64, Node)>);
 
 impl Nodes {
-    /// Adds the next one.
+    /// Adds the node with the next ID.
     pub fn insert(&mut self, id: u64, node: Node) {
         self.0.push((id, node));
         assert_eq!(self.0.len() as u64, id, "ids have no gap");
@@ -47,7 +47,7 @@ impl Index<&u64> for Nodes {
     }
 }
 
-/// Of what is no id: none.
+/// The node's index in the vector. ID 0 wraps around to an index that is out of range.
 fn place(id: &u64) -> usize {
     id.wrapping_sub(1) as usize
 }

@@ -4,7 +4,7 @@
 use super::*;
 
 impl World {
-    /// The disk failed where `fail_step` said: the process ends, and sometimes the machine with it.
+    /// Handles an injected disk failure: the process exits, and sometimes the machine loses power too.
     pub(super) fn died_at_a_step(&mut self, id: u64) {
         let step = self.nodes[&id].disk.failed_at().unwrap_or_else(|| "anything more on a full disk".into());
         self.count(&format!("death before {step}"));
@@ -18,7 +18,7 @@ impl World {
         self.at(back, Event::Restart(id));
     }
 
-    /// The early messages leave, then the power goes: `advance` never happens.
+    /// Sends the early messages, then cuts the power before `advance`.
     pub fn crash_after_outbox(&mut self, id: u64) {
         if !self.is_awake(id) {
             return self.crash(id);
@@ -38,7 +38,7 @@ impl World {
         self.kill(id);
     }
 
-    /// The process ends. What it wrote is there to be read, durable or not.
+    /// Kills the process. Its writes stay readable, even if they are not durable.
     pub fn kill(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().replica = None;
         self.forget_unread(id);
@@ -57,7 +57,7 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         node.boots += 1;
         node.paused_until = 0;
-        // A new process has been told nothing.
+        // A new process has not received a peer list yet.
         node.told = None;
         match Replica::open(node.disk.clone(), config) {
             Ok(replica) => node.replica = Some(replica),
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// A node works again, unless it is broken.
+    /// Clears a node's faults and restarts it, unless it is permanently broken.
     pub fn revive(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.paused_until = 0;
@@ -91,7 +91,7 @@ impl World {
         node.disk.fail_step(None);
         node.disk.fail_read(None);
         node.disk.set_capacity(None);
-        // What it was to do after a pause it does now.
+        // Run the round that was waiting for the pause to end now.
         node.advance_due = false;
         self.restart(id);
         self.awaken(id);

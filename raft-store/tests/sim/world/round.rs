@@ -13,7 +13,7 @@ impl World {
             let later = node.paused_until;
             return self.at(later, Event::Advance(id));
         }
-        // What the last round has for others comes first.
+        // Perform the effects left over from the previous round first.
         self.awaken(id);
         let between = self.faults_of([id, id]).between;
         let node = self.nodes.get_mut(&id).unwrap();
@@ -73,7 +73,7 @@ impl World {
             }
             None => {
                 if node.slow_until > 0 {
-                    // Its disk has been slow, and is not now.
+                    // The disk was slow earlier, but is not now.
                     replica.handle(now, Input::Synced { took_ms: 0 });
                 }
                 self.ends_round(id, joined(effects, late));
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// The effects of a round, when its disk is done.
+    /// Performs a round's effects once its sync has completed.
     pub(super) fn ends_round(&mut self, id: u64, effects: Vec<Effect>) {
         if !self.blind && self.checks.is_due(NodeId(id), &effects, self.now) {
             crate::changes::look(self);
@@ -96,15 +96,16 @@ impl World {
         self.plan_next(id, self.clock(id));
     }
 
-    /// A driver does not sleep beyond what its replica holds back.
+    /// Schedules the next round for when the replica is due, as a driver does.
     fn plan_next(&mut self, id: u64, now: Millis) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(due) = node.replica.as_ref().and_then(Replica::due) else { return };
-        // What a round has just led to may be due at once; what stays due would keep a driver busy for ever.
+        // A replica may be due again immediately after a round, but one that stays due would make a driver
+        // spin forever.
         node.overdue = if due <= now { node.overdue + 1 } else { 0 };
         assert!(node.overdue < 20, "node {id} was due at {due:?} in so many rounds, at {now:?} still");
         let due = node.clock.when(due);
-        // What is due earlier than was planned is planned anew.
+        // Reschedule if the replica is due earlier than planned.
         if due < node.due {
             node.due = due;
             self.at(due.max(self.now), Event::Due(id));
@@ -164,7 +165,7 @@ fn joined(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
     first
 }
 
-/// Whether the simulator made it fail.
+/// Whether the simulator caused this error.
 fn has_failed(disk: &MemDisk, error: &LogError) -> bool {
     disk.failed_at().is_some() || matches!(error, LogError::Disk(error) if error.is_full())
 }

@@ -11,7 +11,7 @@ use crate::manifest::ManifestError;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageConfig {
-    /// Empty if the config does not say.
+    /// Empty if the config does not specify one.
     pub architecture: String,
     pub user: String,
     pub env: Vec<String>,
@@ -19,7 +19,7 @@ pub struct ImageConfig {
     pub command: Vec<String>,
     pub working_dir: String,
     pub stop_signal: Option<i32>,
-    /// Directories that are to be there, whether a layer has them or not.
+    /// Directories that must exist, even if no layer contains them.
     pub volumes: Vec<String>,
     /// The digests of the uncompressed layers, lowest first.
     pub diff_ids: Vec<Digest>,
@@ -70,7 +70,7 @@ impl ImageConfig {
     }
 }
 
-/// The first and the last real-time signal that programs in containers count from (glibc's).
+/// `SIGRTMIN` and `SIGRTMAX` as programs in containers see them (glibc's values).
 const REAL_TIME: (i32, i32) = (34, 64);
 
 /// `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.

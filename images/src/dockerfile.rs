@@ -29,10 +29,10 @@ const KEYWORDS: [(&str, &[&str]); 18] = [
     ("WORKDIR", &[]),
 ];
 
-/// Flags of Docker's that are refused only in a stage that is built.
+/// Unsupported Docker flags. They are rejected only in stages that are actually built.
 const UNSUPPORTED: [(&str, &str); 3] = [("ADD", "keep-git-dir"), ("RUN", "security"), ("RUN", "device")];
 
-/// What is wrong, and in which line; 0 where it is none's fault.
+/// An error with its Dockerfile line number, or 0 if it is not specific to a line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct LineError {
@@ -48,7 +48,7 @@ pub struct Instruction {
     /// What follows the flags.
     pub rest: String,
     pub heredocs: Vec<Heredoc>,
-    /// All of it in one line, without heredocs.
+    /// The whole instruction on one line, without heredoc bodies.
     pub text: String,
     /// The file's escape character.
     pub escape: char,
@@ -57,7 +57,7 @@ pub struct Instruction {
 #[derive(Debug, Clone)]
 pub struct Heredoc {
     pub name: String,
-    /// Its name was not in quotes.
+    /// Whether variables in the body are expanded, which is the case if the delimiter is unquoted.
     pub expands: bool,
     pub body: String,
 }
@@ -86,7 +86,7 @@ pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
     Ok(all)
 }
 
-/// Directives stand before all else. `syntax` and `check` change nothing here.
+/// Reads the escape character from the parser directives at the top of the file. `syntax` and `check` are ignored.
 fn escape(text: &str) -> Result<char, LineError> {
     let directives = text.lines().map_while(|line| line.trim().strip_prefix('#')?.split_once('='));
     for (line, (name, value)) in (1..).zip(directives) {

@@ -56,13 +56,13 @@ pub fn private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Makes a directory and its parents that any user of a container may pass.
+/// Creates a directory and its parents. Any user in a container may traverse the directory.
 pub fn open_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))
 }
 
-/// Removes what is there; absence is success.
+/// Removes a directory tree. A missing one is not an error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

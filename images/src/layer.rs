@@ -34,12 +34,12 @@ use meta::Meta;
 use pax::{Heads, Records};
 use tree::Tree;
 
-/// Against archives made to exhaust us; far above honest layers.
+/// Limits against resource exhaustion by malicious archives, far above what real layers need.
 const ENTRIES_MAX: u64 = 2_000_000;
 const BYTES_MAX: u64 = 64 << 30;
 const PATH_MAX: usize = 4096;
 const DEPTH_MAX: usize = 256;
-/// What stands before an entry's data: its header, long names, pax attributes. They are read into memory whole.
+/// The size limit for an entry's header, long names and PAX attributes together, which are read into memory.
 pub(crate) const BEFORE_DATA_MAX: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum LayerError {
     LongName { entry: u64, after: PathBuf },
 }
 
-/// gzip and zstd are recognised by their first bytes; everything else passes as it is.
+/// Detects gzip and zstd by their magic bytes. Anything else is passed through unchanged.
 pub(crate) fn decompress<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let start = reader.fill_buf()?;
     Ok(match start {
@@ -68,10 +68,10 @@ pub(crate) fn decompress<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dy
     })
 }
 
-/// A stream that may be told to end after some more bytes.
+/// A reader with an adjustable limit, beyond which reads fail.
 pub(crate) struct Bounded<'a, R> {
     pub inner: R,
-    /// What may still be read; `None` for all of it.
+    /// The bytes that may still be read; `None` for no limit.
     pub left: &'a Cell<Option<u64>>,
 }
 
@@ -88,7 +88,7 @@ impl<R: Read> Read for Bounded<'_, R> {
     }
 }
 
-/// `below` are the directories of the layers under this one, lowest first. Returns whether they made a difference.
+/// `below` lists the lower layers' directories, lowest first. Returns whether the result depends on them.
 pub(crate) fn unpack(tar: impl Read, root: &Path, below: &[PathBuf]) -> Result<bool, LayerError> {
     unpack_at_most(tar, root, below, BYTES_MAX)
 }
@@ -125,7 +125,7 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
     let mut entries = archive.entries().map_err(LayerError::Damaged)?;
     let mut after = PathBuf::new();
     for count in 1.. {
-        // The last entry's data is behind us: until the next entry's data come its header, names and attributes.
+        // The previous entry's data is consumed, so this limit covers the next header, names and attributes.
         left.set(Some(BEFORE_DATA_MAX));
         heads.borrow_mut().clear();
         let Some(entry) = entries.next() else { break };
@@ -158,7 +158,7 @@ struct Unpack<'a> {
     tree: Tree<'a>,
     /// Bytes that may still be written.
     left: u64,
-    /// The device nodes that were left out. So are hard links to them.
+    /// The device nodes that were skipped. Hard links to them are skipped too.
     devices: std::collections::BTreeSet<PathBuf>,
 }
 
@@ -239,7 +239,7 @@ impl Unpack<'_> {
         Ok(())
     }
 
-    /// The layer's "." may set the root's mode and owner, and be nothing but a directory.
+    /// Handles the entry for `.`, which must be a directory and sets the root's mode and owner.
     fn root_entry(&mut self, kind: EntryType, meta: Meta) -> Result<(), LayerError> {
         if kind != EntryType::Directory {
             let what = "replaces the root but is not a directory";
@@ -267,12 +267,12 @@ impl Unpack<'_> {
     }
 }
 
-/// What old Dockers' file system kept for itself in the root; others leave it out as well.
+/// Whether this is AUFS metadata, which old Docker versions left in a layer's root. Other runtimes skip it too.
 fn is_of_aufs(name: &OsStr) -> bool {
     name.as_bytes().starts_with(b".wh..wh.") && name != ".wh..wh..opq"
 }
 
-/// A relative path of plain names; `..` is refused, not resolved.
+/// Converts an entry's path to a relative path of plain names. `..` is rejected, not resolved.
 fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
     let refused = |what| LayerError::Refused { path: path.to_owned(), what };
     if path.as_os_str().len() > PATH_MAX || path.as_os_str().as_bytes().contains(&0) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Digest;
 use crate::platform::Platform;
 
-/// The specification asks for at least 4 MiB; more has no honest use.
+/// The size limit for manifests, indexes and configs. The specification requires at least 4 MiB, which is enough.
 pub(crate) const DOCUMENT_MAX: u64 = 4 << 20;
 pub(crate) const LAYERS_MAX: usize = 200;
 
@@ -89,7 +89,7 @@ impl Manifest {
     }
 }
 
-/// Compression is recognised by content; foreign and encrypted layers are refused by name.
+/// Rejects foreign and encrypted layers by media type. Compression is detected later, from the content.
 fn is_supported_layer(media_type: &str) -> bool {
     let oci = media_type.strip_prefix("application/vnd.oci.image.layer.v1.tar");
     let docker = media_type.strip_prefix("application/vnd.docker.image.rootfs.diff.tar");

@@ -34,17 +34,17 @@ use places::{Place, places};
 pub use places::{PlacesError, mirrors};
 pub use push::{Blob, Sent};
 
-/// Where this machine's administrator says how registries are reached.
+/// The directory of this node's per-registry configuration.
 pub const PLACES: &str = "/etc/skein/certs.d";
 
 const ANSWER_MAX: u64 = 1 << 20;
 const INDEX_DEPTH_MAX: usize = 4;
-/// Broken lines in a row after which a blob is given up.
+/// Consecutive connection failures after which a blob transfer fails.
 const BREAKS: u32 = 5;
-/// How long is waited after the first of them; twice as long after each further one.
+/// The base retry delay, which doubles with each failure.
 const AGAIN_MS: u64 = if cfg!(test) { 1 } else { 200 };
 
-/// A registry did not give what was asked for.
+/// Why a registry request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error("registry {registry} has no {what}: check the image name and tag")]
@@ -101,7 +101,7 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Whether any other machine would be told the same.
+    /// Whether any other node would get the same error.
     pub fn is_settled(&self) -> bool {
         matches!(
             self.last(),
@@ -117,12 +117,12 @@ impl RegistryError {
         )
     }
 
-    /// How long the registry wants to be left alone, if it says so.
+    /// The registry's `Retry-After` delay, if any.
     pub fn pause(&self) -> Option<Duration> {
         if let Self::Refused { pause, .. } = self.last() { *pause } else { None }
     }
 
-    /// What the registry itself said.
+    /// The underlying error from the last server, without mirror errors or explanations.
     fn last(&self) -> &RegistryError {
         if let Self::Mirrored { last, .. } | Self::Explained { denial: last, .. } = self {
             last.last()
@@ -131,7 +131,7 @@ impl RegistryError {
         }
     }
 
-    /// Whether the line may only have been broken.
+    /// Whether the error may be temporary, so that a blob download should be retried.
     fn is_passing(&self) -> bool {
         matches!(self.last(), Self::Unreachable { .. } | Self::Refused { pause: None, .. })
     }
@@ -159,13 +159,13 @@ pub struct Found {
     pub architecture: Option<String>,
     pub manifest: Digest,
     pub document: Vec<u8>,
-    /// What the tag means, if that is an index.
+    /// The digest of the index that the reference resolves to, if it is an index.
     pub index: Option<Digest>,
     /// Configuration and layers with their sizes.
     pub blobs: Vec<(Digest, u64)>,
 }
 
-/// One image of a registry.
+/// A client for one image in a registry.
 pub struct Registry {
     name: String,
     path: String,
@@ -173,16 +173,16 @@ pub struct Registry {
     wanted: String,
     digest: Option<String>,
     servers: Vec<Server>,
-    /// It is there to be given something.
+    /// Whether this client is used for pushing.
     pushes: bool,
-    /// Paths of other images there.
+    /// Other repositories in the registry that blobs may be mounted from.
     neighbours: BTreeSet<String>,
 }
 
-/// One request, as it is repeated with other credentials.
+/// A request that can be repeated with different credentials.
 struct Question<'a> {
     method: &'a Method,
-    /// What stands behind the image's path.
+    /// The part of the URL path after the repository.
     what: &'a str,
     headers: &'a [(HeaderName, String)],
     payload: Payload<'a>,
@@ -191,9 +191,9 @@ struct Question<'a> {
 struct Server {
     place: Place,
     http: Http,
-    /// Who may be believed here: one after the other is tried, then nobody.
+    /// The credentials for this server. They are tried in order, followed by anonymous access.
     keys: Vec<Key>,
-    /// The `Authorization` that was taken last.
+    /// The last `Authorization` value that the server accepted.
     taken: Mutex<Option<String>>,
 }
 
@@ -233,7 +233,7 @@ impl Registry {
         self.servers.iter().any(|server| !server.keys.is_empty())
     }
 
-    /// What the image's name means now: the digest of its manifest or index.
+    /// The digest of the manifest or index that the reference currently resolves to.
     pub async fn digest(&self) -> Result<Digest, RegistryError> {
         let said =
             match self.ask(&Method::HEAD, &format!("manifests/{}", self.wanted), &accepted(), true).await {
@@ -298,7 +298,7 @@ impl Registry {
         Err(self.nonsense("the indexes are nested too deeply"))
     }
 
-    /// Hands on a blob's bytes; where the line breaks, it goes on from there. Ends early when nobody takes them.
+    /// Streams a blob to `to`, resuming after connection failures. Stops early if the receiver is dropped.
     pub async fn blob(
         &self,
         digest: &Digest,
@@ -335,7 +335,7 @@ impl Registry {
     ) -> Result<(), RegistryError> {
         let range = (*got > 0).then(|| (RANGE, format!("bytes={got}-")));
         let answer = self.ask(&Method::GET, &format!("blobs/{digest}"), range.as_slice(), false).await?;
-        // Who does not know ranges begins anew.
+        // A server without range support restarts from the beginning, so skip the bytes already received.
         let mut known = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *got };
         let mut body = http::Paced::new(answer.into_body(), &self.name);
         while let Some(mut bytes) = body.piece().await? {
@@ -385,7 +385,7 @@ impl Registry {
         self.ask_each(method, what, headers, resolving).await
     }
 
-    /// Asks one server after the other. What the last one said is told, and what kept a mirror from helping.
+    /// Tries each server in order. If all fail, returns the last error together with the mirrors' errors.
     async fn ask_each(
         &self,
         method: &Method,
@@ -398,7 +398,7 @@ impl Registry {
         for server in self.servers.iter().filter(able) {
             match self.ask_one(server, method, what, headers).await {
                 Ok(answer) => return Ok(answer),
-                // Mirrors need not have everything.
+                // A mirror need not have every image, so its "not found" is not reported.
                 Err(error) => match last.filter(|before| !matches!(before, RegistryError::NotFound { .. })) {
                     Some(mirror) => {
                         last = Some(RegistryError::Mirrored { mirror: Box::new(mirror), last: error.into() });
@@ -422,7 +422,7 @@ impl Registry {
         self.ask_at(server, &url, &question).await
     }
 
-    /// What a mirror is told, that has images of several registries.
+    /// The `ns` query parameter that tells a mirror which upstream registry is meant.
     fn whose(&self, server: &Server) -> String {
         if server.place.is_mirror { format!("?ns={}", self.name) } else { String::new() }
     }
@@ -433,7 +433,7 @@ impl Registry {
         url: &str,
         question: &Question<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        // An upload may go on elsewhere, where nobody needs to know who we are.
+        // An upload may continue on another server, which must not receive the credentials.
         let is_own = origin(url) == origin(&server.place.base);
         let taken = server.taken.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let send = |authorization: Option<String>| {
@@ -514,13 +514,13 @@ fn as_index(document: &Document) -> Result<Option<Index>, ManifestError> {
     serde_json::from_slice(&document.bytes).map(Some).map_err(malformed)
 }
 
-/// Scheme, host and port of an address.
+/// The scheme, host and port of a URL.
 fn origin(url: &str) -> &str {
     let end = url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
     &url[..end]
 }
 
-/// For the value of a query's parameter.
+/// Percent-encodes the value of a query parameter.
 fn escaped(text: &str) -> String {
     let keep =
         |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~' | b':' | b'/' | b',');

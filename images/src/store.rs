@@ -95,7 +95,7 @@ impl ImageStore {
         File::open(&path).map_err(at("open blob", &path))
     }
 
-    /// Gives a blob a second name on the same file system, which outlasts its removal.
+    /// Hard-links a blob to a path on the same file system. The link survives the blob's removal.
     pub fn link(&self, digest: &Digest, to: &Path) -> io::Result<()> {
         fs::hard_link(self.blob(digest), to)
     }

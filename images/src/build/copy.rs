@@ -22,13 +22,13 @@ use crate::layer::view::Node;
 use crate::store::StagedTree;
 use crate::{Digest, files, layer};
 
-/// One thing to copy.
+/// One source of a COPY or ADD.
 #[derive(Serialize)]
 struct Item {
-    /// Where it goes within a directory.
+    /// Its path relative to the destination directory.
     name: PathBuf,
     keeps_owners: bool,
-    /// If it is an archive, what is in it is meant.
+    /// Whether to extract it if it is an archive.
     unpacks: bool,
     sum: Digest,
     #[serde(skip)]
@@ -81,7 +81,7 @@ impl Build<'_> {
         })
     }
 
-    /// The working directory is there, and if it is new, the user's.
+    /// Creates the working directory if it is missing, owned by the current `USER`.
     pub(super) fn make_workdir(&self, draft: &Draft) -> Result<Made, StepError> {
         let (path, user) = (draft.path(""), draft.text("User"));
         self.cached(draft, json!(["WORKDIR", path, user]), || {
@@ -120,7 +120,7 @@ impl Build<'_> {
                 let name = self.download(source, flag(step, scope, "checksum")?, &scratch.0.join(&own))?;
                 items.push(item(name.as_ref(), node_in(scratch, &own)?, unpacks == Some(true))?);
             } else {
-                // With --parents, the path counts from a `/./` on.
+                // With `--parents`, the preserved part of the path starts after `/./`.
                 let skipped =
                     source.split_once("/./").map_or(0, |(before, _)| clean(before.as_ref()).iter().count());
                 for (path, node) in sources::find(&root, source, from.as_deref())? {
@@ -137,7 +137,7 @@ impl Build<'_> {
         Ok(items)
     }
 
-    /// The name that the URL gives its file.
+    /// Downloads `url` to `to` and verifies the checksum. Returns the file name from the URL.
     fn download<'u>(&self, url: &'u str, checksum: Option<String>, to: &Path) -> Result<&'u str, StepError> {
         let path = url.split(['?', '#']).next().unwrap_or(url);
         if !url.starts_with("http") || path.ends_with(".git") {
@@ -175,7 +175,7 @@ impl Build<'_> {
     }
 }
 
-/// A layer that grows over an image's files.
+/// A new layer being assembled on top of an image's files.
 struct Placing<'a> {
     root: Node,
     owner: Option<(u32, u32)>,
@@ -185,7 +185,7 @@ struct Placing<'a> {
 }
 
 impl Placing<'_> {
-    /// Where a path leads; directories that lack are made.
+    /// Resolves a directory path, creating missing directories.
     fn directory(&mut self, path: &Path) -> Result<PathBuf, StepError> {
         let (real, found) = self.root.resolve(path)?;
         if !found.is_some_and(|node| node.stat.is_dir()) {
@@ -194,7 +194,7 @@ impl Placing<'_> {
         Ok(real)
     }
 
-    /// Puts a directory and those above it into the layer: as the image has them, or new.
+    /// Adds a directory and its ancestors to the layer. Those that exist in the image keep their metadata.
     fn enter(&mut self, real: &Path) -> Result<(), StepError> {
         for path in real.ancestors().filter(|path| path.parent().is_some()) {
             if self.entries.contains_key(path) {
@@ -212,14 +212,14 @@ impl Placing<'_> {
         Ok(())
     }
 
-    /// Puts a file at `to`, or what is in a directory into it.
+    /// Copies a file to `to`, or a directory's contents into `to`.
     fn place(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
         let (top, none) = (&tree[0].1, Path::new(""));
         if !top.stat.is_dir() {
             let (real, there) = self.root.resolve(to)?;
             return self.put(top, real, there.as_ref(), keeps_owners);
         }
-        // Where each of the tree's directories is in the image, and what is there.
+        // Maps each source directory to its resolved path in the image and the existing entry at that path.
         let real = self.directory(to)?;
         let mut places = BTreeMap::from([(none, self.root.resolve(&real)?)]);
         for (path, node) in &tree[1..] {
@@ -267,7 +267,7 @@ impl Placing<'_> {
     }
 }
 
-/// The bytes of a tar archive, packed or not, if the file is one. Its name says nothing.
+/// Returns the decompressed stream if the file is a tar archive. Detection uses the contents, not the name.
 pub(super) fn archive(file: File) -> Option<impl Read> {
     let mut file = BufReader::new(file);
     let mut plain: Box<dyn Read> = match file.fill_buf().ok()? {

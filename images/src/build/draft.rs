@@ -18,10 +18,10 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 
 #[derive(Clone, Default)]
 pub struct Draft {
-    /// How its containers run: Env, Cmd and the like.
+    /// The container configuration: `Env`, `Cmd` and so on.
     pub settings: Map<String, Value>,
     pub author: Option<String>,
-    /// That of the base image; empty for `scratch`.
+    /// The base image's architecture; empty for `scratch`.
     architecture: String,
     created: Option<String>,
     history: Vec<Value>,
@@ -29,7 +29,7 @@ pub struct Draft {
     diff_ids: Vec<Digest>,
     /// The values of ARG, which the image does not keep.
     pub(super) args: Variables,
-    /// Cmd is this stage's, not its base's.
+    /// Whether `Cmd` was set in this stage rather than inherited from the base image.
     pub(super) has_own_command: bool,
 }
 
@@ -50,7 +50,7 @@ struct Document {
 }
 
 impl Draft {
-    /// Begins with an image of the store.
+    /// Starts a draft from an image in the store.
     pub fn of(store: &ImageStore, manifest: &Digest) -> Result<Draft, StepError> {
         let manifest = store.manifest(manifest)?;
         let Document { config, history, author, created } =
@@ -60,7 +60,7 @@ impl Draft {
             let media_type = packing.map_or(LAYER.into(), |packing| format!("{LAYER}+{packing}"));
             Blob { media_type, digest: layer.digest, size: layer.size }
         });
-        // Others count on a line of history for each layer.
+        // Other tools expect a history entry for each layer.
         let mut history = history.unwrap_or_default();
         let told = history.iter().filter(|line| line["empty_layer"] != true).count();
         history.extend(
@@ -80,7 +80,7 @@ impl Draft {
         })
     }
 
-    /// A stage begins with it: the instructions that it has left for that.
+    /// Starts a stage on this image. Removes and returns its `ONBUILD` triggers.
     pub(super) fn begin(&mut self) -> Vec<String> {
         self.has_own_command = false;
         if !self.list("Env").iter().any(|line| line.starts_with("PATH=")) {
@@ -91,7 +91,7 @@ impl Draft {
         triggers
     }
 
-    /// Adds a line of history, and what its step has made.
+    /// Appends a history entry and the step's layer, if any.
     pub fn push(&mut self, mut line: Value, made: Option<Made>) -> Result<(), String> {
         self.created = made.map(|made| made.created.to_string()).or(self.created.take());
         line["created"] = self.created();
@@ -117,7 +117,7 @@ impl Draft {
         self.created.as_ref().map_or(json!(jiff::Timestamp::UNIX_EPOCH), |created| json!(created))
     }
 
-    /// Puts its configuration and manifest into the store.
+    /// Writes the image's configuration and manifest to the store.
     pub fn seal(&self, store: &ImageStore) -> io::Result<Loaded> {
         let architecture = if self.architecture.is_empty() { api::ARCHITECTURE } else { &self.architecture };
         let (digest, size) = store.put_document(&json!({
@@ -163,7 +163,8 @@ impl Draft {
         self.settings.insert("Env".into(), json!(lines));
     }
 
-    /// The variables of the next instruction: of an ENV and an ARG of one name the later counts, as with BuildKit.
+    /// The variables for the next instruction. If `ENV` and `ARG` set the same name, the later wins, as in
+    /// BuildKit.
     pub(super) fn scope(&self, escape: char) -> Scope {
         let lines = self.list("Env");
         let set = lines
@@ -173,7 +174,7 @@ impl Draft {
         Scope { variables: set.chain(self.args.clone()).collect(), escape }
     }
 
-    /// The absolute path that an instruction means.
+    /// Resolves a path against the working directory.
     pub(super) fn path(&self, path: &str) -> PathBuf {
         Path::new("/").join(clean(&Path::new(self.text("WorkingDir")).join(path)))
     }

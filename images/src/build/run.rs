@@ -16,10 +16,10 @@ use crate::dockerfile::words::{self, Scope, Variables};
 use crate::layer::pack::{self, Entry};
 use crate::{Digest, files, layer};
 
-/// Where a heredoc lies that names its own interpreter.
+/// The mount point for a heredoc that starts with a shebang.
 const SCRIPT: &str = "/dev/heredoc";
 
-/// A container to run. User and directory are its image's.
+/// A container to run. The user and working directory come from its image.
 pub struct Run {
     pub image: Digest,
     pub command: Vec<String>,
@@ -36,14 +36,14 @@ pub struct Mount {
 
 pub enum Source {
     Path(PathBuf),
-    /// A directory that later builds find again.
+    /// A directory that persists across builds.
     Cache {
         id: String,
         is_shared: bool,
         mode: u32,
         owner: (u32, u32),
     },
-    /// A file that touches no disk.
+    /// A file that is never written to disk.
     Secret {
         bytes: Vec<u8>,
         mode: u32,
@@ -54,14 +54,14 @@ pub enum Source {
     },
 }
 
-/// What the `--mount` flags of a step ask for.
+/// The parsed `--mount` flags of a step.
 #[derive(Default)]
 struct Mounts {
     all: Vec<Mount>,
-    /// What is to be copied where, and whether owners stay.
+    /// The copies to make for bind mounts: source, destination, and whether to keep owners.
     copies: Vec<(Tree, PathBuf, bool)>,
     env: Variables,
-    /// What the step depends on.
+    /// Inputs to the step's cache key.
     inputs: Vec<Value>,
 }
 
@@ -118,7 +118,7 @@ impl Build<'_> {
         })
     }
 
-    /// `own` is a path that is free for it.
+    /// Adds one `--mount` to `mounts`. `own` is an unused scratch path reserved for this mount.
     fn mount(
         &self,
         draft: &Draft,
@@ -180,7 +180,7 @@ impl Build<'_> {
                     }
                     None => return Ok(()),
                 };
-                // What was made without it does not count.
+                // A result that was cached without the secret must not be reused.
                 mounts.inputs.push(json!("given"));
                 if let Some(name) = options.get("env") {
                     mounts.env.insert(name.into(), String::from_utf8_lossy(&bytes).into());
@@ -250,7 +250,7 @@ fn size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }
 
-/// Copies by way of an archive, so that files are as COPY would make them.
+/// Copies through a tar archive, so that the files are the same as COPY would produce.
 fn copy(tree: Tree, to: &Path, keeps_owners: bool) -> io::Result<()> {
     let (name, archive) = (Path::new(to.file_name().unwrap_or_default()), to.with_extension("tar"));
     let entries = tree.into_iter().map(|(path, node)| {

@@ -8,7 +8,7 @@ use crate::config::parse_signal;
 use crate::dockerfile::{self, Instruction, words};
 
 impl Draft {
-    /// Follows such instructions, as `commit --change` gives them.
+    /// Applies configuration instructions, as given to `commit --change`.
     pub fn change(&mut self, text: &str) -> Result<(), String> {
         dockerfile::parse(text).map_err(|error| error.why)?.iter().try_for_each(|step| self.set(step))
     }
@@ -46,7 +46,7 @@ impl Draft {
                 self.put("Cmd", json!(self.command(rest)));
             }
             "ENTRYPOINT" => {
-                // The base's arguments were for another program.
+                // An inherited `Cmd` holds arguments for the old entrypoint.
                 if !self.has_own_command {
                     self.settings.remove("Cmd");
                 }
@@ -76,7 +76,7 @@ impl Draft {
         self.settings.insert(setting.into(), value);
     }
 
-    /// A list in JSON as it is; anything else is for the shell.
+    /// Parses a command: a JSON list is used as is (exec form), and anything else runs in the shell.
     pub(super) fn command(&self, text: &str) -> Vec<String> {
         let shell = Some(self.list("Shell")).filter(|shell| !shell.is_empty());
         words::json(text).unwrap_or_else(|| {
@@ -86,7 +86,7 @@ impl Draft {
 }
 
 fn ports(word: &str) -> Option<Vec<String>> {
-    // Of `8080:80` the machine's port means nothing.
+    // In `8080:80`, the host port is ignored.
     let word = word.rsplit(':').next()?.to_lowercase();
     let (range, protocol) = word.split_once('/').unwrap_or((&word, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));

@@ -16,13 +16,13 @@ use crate::layer::pack::xattrs;
 use crate::layer::view::Node;
 
 const SUMS_MAX: usize = 200_000;
-/// A file that changed within so many seconds may change again without another time.
+/// A file modified within this many seconds may change again with the same ctime, so its digest is not cached.
 const SETTLED_SECONDS: i64 = 2;
 
-/// Device, inode, size, and the time of the last change.
+/// Device, inode, size and ctime (seconds, nanoseconds).
 type Identity = (u64, u64, u64, i64, i64);
 
-/// The digests of files that earlier builds have read.
+/// A cache of file digests, shared across builds.
 #[derive(Default)]
 pub struct Sums(Mutex<BTreeMap<Identity, Digest>>);
 
@@ -44,7 +44,7 @@ impl Sums {
     }
 }
 
-/// A file, or a directory and all that is in it, by paths from there: the first one's is empty.
+/// A file, or a directory and its descendants, with relative paths. The first entry is the top, with an empty path.
 pub type Tree = Vec<(PathBuf, Node)>;
 
 pub fn tree(top: Node, without: &Ignore) -> io::Result<Tree> {
@@ -57,7 +57,7 @@ pub fn tree(top: Node, without: &Ignore) -> io::Result<Tree> {
     Ok(all)
 }
 
-/// What a path or a pattern means, each with the path that it was found by. A pattern may mean nothing.
+/// Returns the files that match a path or glob, each with its matched path. Only a glob may match nothing.
 pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf, Node)>, StepError> {
     let path = clean(Path::new(text));
     if let (_, Some(node)) = root.resolve(&path)? {
@@ -89,7 +89,7 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
 impl Build<'_> {
     pub(super) fn sum(&self, tree: &Tree, with_owners: bool) -> io::Result<Digest> {
         let (mut hasher, now) = (Sha256::new(), self.machine.now().as_second());
-        // A directory stands for what is in it.
+        // Only a directory's contents are copied, so its own metadata is not hashed.
         for (path, node) in tree.iter().skip(usize::from(tree[0].1.stat.is_dir())) {
             let stat = &node.stat;
             let bytes = stat.is_file().then(|| self.sums.of(node, now)).transpose()?;

@@ -33,7 +33,7 @@ pub struct Document {
 }
 
 impl Document {
-    /// `said` is the type that came with it.
+    /// `said` is the request's `Content-Type`.
     pub fn parse(bytes: &[u8], said: &str) -> Result<Document, Fault> {
         let refused = |why: &str| Fault::Manifest(why.into());
         let mut document: Document = serde_json::from_slice(bytes)
@@ -64,7 +64,7 @@ impl Document {
         }
     }
 
-    /// The blobs without which it is not whole. Layers that are had elsewhere by their licence do not count.
+    /// The blobs that the manifest requires. Foreign and non-distributable layers are excluded.
     pub fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
         let is_ours = |layer: &&Descriptor| {
             !layer.media_type.contains("foreign") && !layer.media_type.contains("nondistributable")
@@ -72,7 +72,7 @@ impl Document {
         self.config.iter().chain(self.layers.iter().flatten().filter(is_ours))
     }
 
-    /// Those of an index.
+    /// The manifests that an index lists.
     pub fn manifests(&self) -> impl Iterator<Item = &Descriptor> {
         self.manifests.iter().flatten()
     }
@@ -83,13 +83,13 @@ impl Document {
         all.into_iter().filter(|manifest| !manifest.is_index()).map(|manifest| manifest.digest)
     }
 
-    /// What this one is about, as a signature is about an image.
+    /// The manifest that this one refers to, such as the image that a signature signs.
     pub fn subject(&self) -> Option<Digest> {
         self.subject.as_ref().map(|subject| subject.digest)
     }
 }
 
-/// How a manifest stands in the list of those about another one; none if it is of another type.
+/// A manifest's descriptor for the referrers list, or `None` if its artifact type is not `wanted`.
 pub fn referrer(bytes: &[u8], wanted: Option<&str>) -> Option<Value> {
     let document = Document::parse(bytes, "").ok()?;
     let config = document.config.as_ref().map(|config| config.media_type.clone());

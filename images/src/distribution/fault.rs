@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{Digest, InvalidDigest};
 
-/// A request is not done.
+/// Why a registry request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     #[error("authentication required: log in first; 'skein user add NAME' creates a user")]

@@ -21,14 +21,14 @@ pub enum ManifestName {
     Digest(Digest),
 }
 
-/// A blob of another repository that is to be had without its bytes.
+/// A request to mount a blob from another repository instead of uploading it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
     pub digest: Digest,
     pub from: Option<String>,
 }
 
-/// So many entries, behind one.
+/// Pagination: at most `count` entries, starting after `last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     pub count: Option<usize>,
@@ -51,7 +51,7 @@ pub enum Call {
 }
 
 impl Call {
-    /// `path` is without its escapes; `query` gives the value of a parameter.
+    /// `path` is already percent-decoded. `query` looks up a query parameter.
     pub fn parse<'a>(
         method: &Method,
         path: &str,
@@ -88,7 +88,7 @@ impl Call {
             ([name @ .., "blobs", "uploads"] | [name @ .., "blobs", "uploads", ""], None)
                 if method == Method::POST =>
             {
-                // Another one is refused as its digests are.
+                // Any other algorithm is rejected with the invalid-digest error.
                 query("digest-algorithm").filter(|name| *name != "sha256").map(digest).transpose()?;
                 let mount = query("mount").map(digest).transpose()?;
                 Ok(Call::BeginUpload {
@@ -137,7 +137,7 @@ fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, Fault> {
     }
     match Reference::parse(&format!("{OWN_REGISTRY}/{repository}:{text}")) {
         Ok(parsed) if parsed.tag() == text => Ok(ManifestName::Tag(text.into())),
-        // Nothing can have such a name.
+        // No manifest can have an invalid tag, so report it as not found.
         _ => Err(Fault::NoManifest {
             repository: repository.into(),
             reference: text.chars().take(60).collect(),
@@ -145,7 +145,8 @@ fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, Fault> {
     }
 }
 
-/// Whether a chunk follows on an upload's bytes so far; `range` is its `Content-Range`, `length` what it brings.
+/// Checks that a chunk starts at the upload's current `size` and that its `Content-Range` (`range`) matches
+/// `length`.
 pub fn follows(range: &str, length: Option<u64>, size: u64) -> Result<(), Fault> {
     let range = range.trim_start_matches("bytes").trim_start_matches(['=', ' ']);
     let range = range.split('/').next().and_then(|range| range.split_once('-'));
@@ -161,7 +162,7 @@ pub fn follows(range: &str, length: Option<u64>, size: u64) -> Result<(), Fault>
     }
 }
 
-/// The first and the last byte that a `Range` header asks for; none where it is to be ignored.
+/// The first and last byte that a `Range` header requests, or `None` if the header should be ignored.
 pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Fault> {
     let Some((first, last)) = header.strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
         return Ok(None);
@@ -172,7 +173,7 @@ pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Fault> 
         (Ok(first), Err(_)) if last.trim().is_empty() => (first, end),
         (Err(_), Ok(count)) if first.trim().is_empty() && count > 0 => (size.saturating_sub(count), end),
         (Ok(_), Ok(_)) => return Err(Fault::Range(size)),
-        // Several ranges, or none: the whole is an answer, too.
+        // Multiple or unparsable ranges: responding with the whole blob is allowed.
         _ => return Ok(None),
     };
     if first < size { Ok(Some((first, last))) } else { Err(Fault::Range(size)) }

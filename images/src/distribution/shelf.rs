@@ -13,20 +13,20 @@ use crate::Digest;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub repository: String,
-    /// None where it is known by its digest only.
+    /// `None` if the image is referenced only by digest.
     pub tag: Option<String>,
-    /// The manifest or index that the name means.
+    /// The manifest or index that the reference resolves to.
     pub digest: Digest,
-    /// What this one is about.
+    /// The manifest that this one refers to (its OCI `subject`).
     pub subject: Option<Digest>,
-    /// This one, and those of an index.
+    /// `digest` itself and, for an index, the manifests that it lists.
     manifests: BTreeSet<Digest>,
-    /// All blobs with their sizes, manifests too.
+    /// All blobs with their sizes, including manifests.
     blobs: BTreeMap<Digest, u64>,
 }
 
 impl Entry {
-    /// None for an image of another registry.
+    /// Returns `None` for an image from another registry.
     pub fn of(image: &Object) -> Option<Entry> {
         let reference = Reference::parse(image.text("/spec/reference")).ok()?;
         if reference.registry() != OWN_REGISTRY {
@@ -41,7 +41,7 @@ impl Entry {
                 manifests.insert(digest);
             }
         }
-        // An image that was pulled knows its index, and has it not.
+        // A pulled image records its index's digest but does not store the index.
         let index = digest_at("/spec/index").filter(|index| blobs.contains_key(index));
         let digest = index.or(digest_at("/spec/digest"))?;
         manifests.extend([digest, digest_at("/spec/digest")?]);
@@ -56,7 +56,7 @@ impl Entry {
     }
 }
 
-/// The registry's repositories. `K` is what a record is found by.
+/// The registry's repositories. `K` is the key of an image record.
 #[derive(Clone, Debug)]
 pub struct Shelf<K> {
     repositories: BTreeMap<String, BTreeMap<K, Entry>>,
@@ -69,7 +69,7 @@ impl<K> Default for Shelf<K> {
 }
 
 impl<K: Ord + Clone> Shelf<K> {
-    /// A record is now another one, or came, or went.
+    /// Applies the creation, update or deletion of a record.
     pub fn change(&mut self, key: &K, before: Option<&Entry>, after: Option<&Entry>) {
         if let Some(before) = before
             && let Some(entries) = self.repositories.get_mut(&before.repository)
@@ -93,7 +93,7 @@ impl<K: Ord + Clone> Shelf<K> {
         self.repositories.contains_key(repository)
     }
 
-    /// The names of those that somebody may know of, and whether there are more.
+    /// A page of the repository names that the caller may read, and whether more follow.
     pub fn repositories(&self, page: &Page, may_read: impl Fn(&str) -> bool) -> (Vec<String>, bool) {
         let names = self.repositories.keys().filter(|name| may_read(name)).cloned();
         cut(names.collect(), page)
@@ -105,7 +105,7 @@ impl<K: Ord + Clone> Shelf<K> {
         cut(tags, page)
     }
 
-    /// The record with a manifest, and the manifest's digest.
+    /// Finds a manifest by tag or digest. Returns the record's key and the manifest's digest.
     pub fn find(&self, repository: &str, name: &ManifestName) -> Option<(&K, Digest)> {
         let mut entries = self.entries(repository);
         match name {
@@ -123,32 +123,33 @@ impl<K: Ord + Clone> Shelf<K> {
         self.entries(repository).find_map(|(key, entry)| Some((key, *entry.blobs.get(digest)?)))
     }
 
-    /// The size of a blob that some repository has which somebody may read.
+    /// The size of a blob, if it is in any repository that the caller may read.
     pub fn anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         let having = |name: &String| Some(self.blob(name, digest)?.1).filter(|_| may_read(name));
         self.repositories.keys().find_map(having)
     }
 
-    /// The records that mean a digest, by whatever name.
+    /// The records that resolve to `digest`, under any name.
     pub fn meaning(&self, repository: &str, digest: &Digest) -> Vec<K> {
         let means = self.entries(repository).filter(|(_, entry)| entry.digest == *digest);
         means.map(|(key, _)| key.clone()).collect()
     }
 
-    /// What the record with this key means.
+    /// The digest that the record with this key resolves to.
     pub fn digest_at(&self, repository: &str, key: &K) -> Option<Digest> {
         self.repositories.get(repository)?.get(key).map(|entry| entry.digest)
     }
 
-    /// The records that have a manifest, by its name or below an index.
+    /// The records that contain a manifest, directly or through an index.
     pub fn holding(&self, repository: &str, digest: &Digest) -> impl Iterator<Item = &K> {
         self.entries(repository)
             .filter(move |(_, entry)| entry.manifests.contains(digest))
             .map(|(key, _)| key)
     }
 
-    /// The records without a tag that a new one makes needless: it brings these manifests, its own first. One that is about
-    /// another manifest is found by that.
+    /// The untagged records that a new record makes redundant. `digests` are the new record's manifests,
+    /// top-level first. A child manifest with a subject keeps its record, because the referrers API finds it
+    /// through that.
     pub fn nameless(&self, repository: &str, digests: &[Digest]) -> Vec<K> {
         let is_nameless = |entry: &Entry| {
             let is_own = digests.first() == Some(&entry.digest);
@@ -158,7 +159,7 @@ impl<K: Ord + Clone> Shelf<K> {
         found.map(|(key, _)| key.clone()).collect()
     }
 
-    /// The manifests about another one, with a record of each.
+    /// The manifests that refer to `subject`, each with the key of one record.
     pub fn referrers(&self, repository: &str, subject: &Digest) -> BTreeMap<Digest, K> {
         let about = self.entries(repository).filter(|(_, entry)| entry.subject == Some(*subject));
         about.map(|(key, entry)| (entry.digest, key.clone())).collect()

@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::Fault;
 use crate::{Digest, ImageStore, Upload};
 
-/// After so long without a word an upload is given up, and a blob without a manifest forgotten.
+/// Idle time after which an upload is cancelled and a blob without a manifest is forgotten.
 const IDLE_MS: u64 = 3_600_000;
-/// Most uploads at once; each holds a file open.
+/// The limit on concurrent uploads. Each holds a file open.
 const AT_ONCE: usize = 512;
-/// Most uploads of one user at once.
+/// The limit on concurrent uploads per user.
 const PER_USER: usize = 128;
 
-/// All of them.
+/// All uploads on this node.
 #[derive(Debug)]
 pub struct Uploads {
     store: Arc<ImageStore>,
@@ -23,9 +23,9 @@ pub struct Uploads {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By their ids.
+    /// Uploads in progress, by ID.
     open: BTreeMap<String, Open>,
-    /// When a blob was last heard of in a repository, and its size.
+    /// Uploaded blobs by repository and digest, with the time of last use and the size.
     brought: BTreeMap<(String, Digest), (u64, u64)>,
 }
 
@@ -38,7 +38,8 @@ struct Open {
     heard_ms: u64,
 }
 
-/// An upload that one request has to itself. Dropped, it is given up; `put_back` keeps it for the next one.
+/// An upload that one request holds exclusively. Dropping it discards the data; `put_back` keeps it for the
+/// next request.
 #[derive(Debug)]
 pub struct Uploading {
     pub id: String,
@@ -54,11 +55,11 @@ impl Uploads {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives up uploads that nobody goes on with, and blobs of repositories to which nobody brings more.
+    /// Expires idle uploads, and the uploaded blobs of repositories with no recent upload activity.
     pub fn give_up(&self, now_ms: u64) {
         let State { open, brought } = &mut *self.state();
         let is_fresh = |heard_ms: u64| now_ms.saturating_sub(heard_ms) < IDLE_MS;
-        // One that is written to may take as long as it takes.
+        // An upload does not expire while a request is writing to it.
         open.retain(|_, open| open.upload.is_none() || is_fresh(open.heard_ms));
         let busy: BTreeSet<&String> = open.values().map(|open| &open.repository).collect();
         brought.retain(|(repository, _), (heard_ms, _)| {
@@ -95,7 +96,7 @@ impl Uploads {
         Ok(())
     }
 
-    /// Bytes that an upload has so far.
+    /// The number of bytes uploaded so far.
     pub fn size(&self, repository: &str, id: &str) -> Result<u64, Fault> {
         let state = self.state();
         let open = state.open.get(id).filter(|open| open.repository == repository).ok_or(Fault::NoUpload)?;
@@ -120,12 +121,12 @@ impl Uploads {
         self.state().open.remove(id);
     }
 
-    /// A blob is there for this repository's next manifest.
+    /// Records an uploaded blob, so that a manifest in this repository may reference it.
     pub fn bring(&self, repository: &str, digest: Digest, size: u64, now_ms: u64) {
         self.state().brought.insert((repository.into(), digest), (now_ms, size));
     }
 
-    /// The size of a blob that was brought.
+    /// The size of a blob that was uploaded to this repository. Resets its idle timer.
     pub fn brought(&self, repository: &str, digest: &Digest, now_ms: u64) -> Option<u64> {
         let mut state = self.state();
         let (heard_ms, size) = state.brought.get_mut(&(repository.into(), *digest))?;
@@ -133,19 +134,19 @@ impl Uploads {
         Some(*size)
     }
 
-    /// The size of a blob that was brought to some repository which somebody may read.
+    /// The size of a blob, if it was uploaded to any repository that the caller may read.
     pub fn brought_anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         let state = self.state();
         let mut places = state.brought.iter().filter(|((_, brought), _)| brought == digest);
         places.find_map(|((name, _), (_, size))| may_read(name).then_some(*size))
     }
 
-    /// It is not to be named any more. False if it was not brought.
+    /// Forgets an uploaded blob, so that manifests can no longer reference it. Returns `false` if it was unknown.
     pub fn take_away(&self, repository: &str, digest: &Digest) -> bool {
         self.state().brought.remove(&(repository.into(), *digest)).is_some()
     }
 
-    /// Blobs that must stay though no image names them yet.
+    /// Blobs that must be kept although no image references them yet.
     pub fn needed(&self) -> Vec<Digest> {
         self.state().brought.keys().map(|(_, digest)| *digest).collect()
     }
@@ -155,7 +156,7 @@ fn busy() -> Fault {
     Fault::Unavailable("another request is writing to this upload".into())
 }
 
-/// What to say of a disk's error.
+/// The client-facing message for a disk error.
 pub fn no_room(error: &std::io::Error) -> String {
     format!("this node cannot store the upload: {error}; free some space with 'skein image rm'")
 }

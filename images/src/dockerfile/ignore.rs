@@ -11,7 +11,7 @@ const BY_NAMES: MatchOptions = MatchOptions {
     require_literal_leading_dot: false,
 };
 
-/// Patterns, and whether each leaves out or takes back in.
+/// Patterns, each with `true` if it excludes files and `false` if it re-includes them (`!`).
 #[derive(Default)]
 pub struct Ignore(Vec<(Pattern, bool)>);
 
@@ -33,7 +33,7 @@ impl Ignore {
         self.0.iter().rfind(|(pattern, _)| matches(pattern)).is_some_and(|(_, hides)| *hides)
     }
 
-    /// Whether something in a hidden directory may be taken back in.
+    /// Whether a `!` pattern could re-include something in an excluded directory.
     pub fn may_spare(&self, directory: &Path) -> bool {
         let fits = |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
         self.0.iter().filter(|(_, hides)| !hides).map(|(pattern, _)| pattern.as_str()).any(|pattern| {
@@ -43,7 +43,7 @@ impl Ignore {
     }
 }
 
-/// A pattern as Docker writes them: with `\` before a plain character, `[^…]`, and `**` within a name.
+/// Parses a pattern in Docker's syntax, including `\` escapes, `[^…]`, and `**` within a name.
 pub fn pattern(text: &str) -> Result<Pattern, String> {
     let (mut out, mut chars) = (String::new(), text.chars().peekable());
     while let Some(c) = chars.next() {
@@ -67,7 +67,7 @@ pub fn pattern(text: &str) -> Result<Pattern, String> {
     Pattern::new(&out).map_err(|error| format!("invalid pattern {text}: {}", error.msg))
 }
 
-/// A path from the root, without `.` and `..`. Nothing is above the root.
+/// Normalizes a path to be relative to the root, without `.` and `..`. A `..` at the root is dropped.
 pub fn clean(path: &Path) -> PathBuf {
     let mut clean = PathBuf::new();
     for part in path.components() {

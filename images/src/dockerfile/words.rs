@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// `${A:-${B:-…}}`
+/// The nesting limit for expansions such as `${A:-${B:-…}}`.
 const DEPTH_MAX: usize = 32;
-/// Variables that double each other end here.
+/// The limit on expanded text, which stops variables from growing exponentially.
 const LENGTH_MAX: usize = 1 << 20;
 
 pub type Variables = BTreeMap<String, String>;
 
-/// The first word as it is written, and what follows it. Blanks within quotes end no word.
+/// Splits off the first word, unexpanded, from the rest. Whitespace within quotes does not end a word.
 pub fn first(text: &str, escape: char) -> (&str, &str) {
     let (mut quote, mut is_escaped) = (None, false);
     for (at, c) in text.char_indices() {
@@ -44,7 +44,7 @@ pub struct Scope {
     pub escape: char,
 }
 
-/// Where text stands.
+/// The quoting context of the text being read.
 #[derive(Clone, Copy, PartialEq)]
 enum Within {
     Word,
@@ -60,12 +60,12 @@ impl Scope {
         self.read(&mut text.chars().peekable(), Within::Word, 0)
     }
 
-    /// Quotes are text here.
+    /// Expands variables in a heredoc body, where quotes are literal.
     pub fn heredoc(&self, text: &str) -> Result<String, String> {
         self.read(&mut text.chars().peekable(), Within::Heredoc, 0)
     }
 
-    /// Words between blanks, or a list in JSON.
+    /// Expands whitespace-separated words or a JSON list.
     pub fn list(&self, text: &str) -> Result<Vec<String>, String> {
         match json(text) {
             Some(words) => words.iter().map(|word| self.heredoc(word)).collect(),
@@ -117,7 +117,7 @@ impl Scope {
         }
     }
 
-    /// What stands behind a `$`.
+    /// Expands the variable reference that follows a `$`.
     fn variable(&self, text: &mut Text<'_>, depth: usize) -> Result<String, String> {
         let has_braces = text.next_if_eq(&'{').is_some();
         let name: String =
@@ -146,7 +146,7 @@ impl Scope {
     }
 }
 
-/// Without the beginning, or the end, that a pattern matches.
+/// Removes the prefix or suffix that matches a pattern.
 fn trimmed<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
     let Ok(pattern) = glob::Pattern::new(pattern) else { return value };
     let cuts = (0..=value.len()).filter_map(|at| value.split_at_checked(at));

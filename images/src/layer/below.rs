@@ -11,16 +11,16 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{FileStat, Mode, fstat};
 use xattr::FileExt;
 
-/// Overlayfs' mark on a directory that hides the lower ones' contents.
+/// The overlayfs attribute that makes a directory hide its contents in lower layers.
 pub(super) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// Directories of layers, lowest first.
 pub(super) struct Below<'a>(pub &'a [PathBuf]);
 
-/// What lies at a path.
+/// An entry found in the lower layers.
 pub(super) enum Lower {
     Directory(File),
-    /// Anything else, opened to name it.
+    /// A non-directory, opened with `O_PATH`.
     Other(OwnedFd, FileStat),
 }
 
@@ -41,7 +41,7 @@ impl Below<'_> {
                         break;
                     }
                 } else if let Some((found, stat)) = other(parent, name)? {
-                    // It hides what is below it; a device is a whiteout, since layers keep no others.
+                    // A non-directory hides lower layers. A device is a whiteout, as layers store no other devices.
                     let is_whiteout = stat.st_mode & libc::S_IFMT == libc::S_IFCHR;
                     if here.is_empty() && names.peek().is_none() && !is_whiteout {
                         return Ok(Some(Lower::Other(found, stat)));
@@ -54,7 +54,7 @@ impl Below<'_> {
     }
 }
 
-/// Opens what was opened to name it.
+/// Reopens an `O_PATH` descriptor for reading.
 pub(super) fn reopen(named: &OwnedFd) -> io::Result<File> {
     File::open(format!("/proc/self/fd/{}", named.as_raw_fd()))
 }

@@ -19,7 +19,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Of overlayfs' `upper` directory over these layers, lowest first.
+    /// Compares the overlayfs `upper` directory with `layers`, lowest first.
     pub fn of(layers: &[PathBuf], upper: &Path, mounts: &[String]) -> io::Result<Changes> {
         let now = Node::root(&[layers, &[upper.into()]].concat(), Ignore::default())?;
         let before = (!layers.is_empty()).then(|| Node::root(layers, Ignore::default())).transpose()?;
@@ -29,7 +29,7 @@ impl Changes {
         Ok(changes)
     }
 
-    /// As `docker diff` writes them: added, changed, deleted.
+    /// The changes in the format of `docker diff`: added, changed or deleted.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.entries.iter().map(|(path, entry)| match entry {
             Entry::Deleted => format!("D /{}", path.display()),
@@ -38,7 +38,7 @@ impl Changes {
         })
     }
 
-    /// What is in a directory of the upper layer.
+    /// Recursively records the changes in a directory of the upper layer.
     fn compare(&mut self, now: &Node, before: Option<&Node>) -> io::Result<()> {
         let had = before.map_or(Ok(Vec::new()), Node::children)?;
         let mut had: BTreeMap<PathBuf, Node> =
@@ -74,7 +74,7 @@ fn is_same(old: &Node, new: &Node) -> io::Result<bool> {
     if outside(old) != outside(new) || xattrs(old)? != xattrs(new)? {
         return Ok(false);
     }
-    // A new link needs its file in the same layer.
+    // A hard-linked file always counts as changed, because a new link needs its target in the same layer.
     let is_alone = new.stat.is_file() && new.stat.nlink() == 1;
     Ok(new.stat.is_dir() || is_alone && Digest::of_reader(old.open()?)? == Digest::of_reader(new.open()?)?)
 }

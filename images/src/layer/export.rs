@@ -23,7 +23,7 @@ use crate::inroot::open_real;
 
 /// A directory's names are sorted in batches of this size, which bounds the memory.
 const BATCH: usize = 4096;
-/// How many files with several names are remembered. Further ones are written once per name.
+/// How many hard-linked files are tracked. Further ones are written in full once per name.
 const LINKS_MAX: usize = 65_536;
 const MQUEUE_MAGIC: statfs::FsType = statfs::FsType(0x1980_0202);
 
@@ -62,7 +62,7 @@ pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
 
 struct Export<W: Write> {
     tar: Builder<W>,
-    /// The first names of files with several, by device and inode.
+    /// The first path of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
 

@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use super::meta::Meta;
 use crate::inroot::{open_in_root, open_real};
 
-/// Each level holds three descriptors and a part of the stack.
+/// Each level holds three file descriptors and a stack frame.
 const DEPTH_MAX: usize = 128;
 
 /// Copies the directory `path` of `root` into `volume`, if there is one and the volume is empty.
@@ -26,7 +26,7 @@ pub fn fill_volume(root: impl AsFd, path: &Path, volume: &Path) -> io::Result<()
         return Ok(());
     }
     match copy(&from.into(), &File::open(volume)?, DEPTH_MAX) {
-        // Another container's start fills it.
+        // Another container is populating the volume concurrently.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         done => done,
     }

@@ -28,7 +28,7 @@ pub(super) fn directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     Ok(mkdirat(parent, name, Mode::from_bits_truncate(0o755))?)
 }
 
-/// At most `left` bytes. Returns how many there are.
+/// Creates a regular file from at most `left` bytes. Returns the number written.
 pub(super) fn file(
     parent: &OwnedFd,
     name: &OsStr,
@@ -44,7 +44,8 @@ pub(super) fn file(
     Ok(written)
 }
 
-/// Zeros become holes: what was sparse is written out in an archive, and may be far larger than the disk.
+/// Writes runs of zeros as holes, because a sparse file is expanded in an archive and may be far larger than
+/// the disk.
 pub(super) fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
     let (mut buffer, mut length, mut ends_in_hole) = ([0; 32 << 10], 0, false);
     loop {
@@ -79,12 +80,12 @@ pub(super) fn fifo(parent: &OwnedFd, name: &OsStr, meta: &Meta) -> io::Result<()
     room(parent, name)?;
     mkfifoat(parent, name, meta.mode)?;
     fchownat(parent, name, Some(meta.owner.0), Some(meta.owner.1), AtFlags::AT_SYMLINK_NOFOLLOW)?;
-    // The umask has had its say.
+    // `mkfifoat` applied the umask, so set the mode again.
     fchmodat(parent, name, meta.mode, FchmodatFlags::FollowSymlink)?;
     Ok(utimensat(parent, name, &meta.modified, &meta.modified, UtimensatFlags::NoFollowSymlink)?)
 }
 
-/// Later entries of a name replace earlier ones, with all that is in them.
+/// Removes any existing entry of this name, recursively, so that a later entry can replace it.
 pub(super) fn room(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),

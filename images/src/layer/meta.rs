@@ -23,7 +23,7 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    /// What an extended header says goes before the short fields of the plain one.
+    /// PAX records take precedence over the fixed-size fields of the plain header.
     pub fn of_entry(header: &Header, records: &Records<'_>) -> io::Result<Meta> {
         let old = header.as_old();
         let mode = Mode::from_bits_truncate(number(&old.mode, header.mode())? & 0o7777);
@@ -45,7 +45,7 @@ impl Meta {
         Ok(Meta { mode, owner, modified, xattrs })
     }
 
-    /// Those of a file that is there. Only directories and regular files have attributes for us.
+    /// Reads an open file's metadata. Extended attributes are supported only on directories and regular files.
     pub fn of_file(file: &File) -> io::Result<Meta> {
         let mut meta = Meta::of_stat(&fstat(file)?);
         for name in file.list_xattr()?.filter(|name| is_allowed_xattr(name)) {
@@ -64,13 +64,13 @@ impl Meta {
         }
     }
 
-    /// The owner first: changing it clears setuid and capabilities.
+    /// Sets the owner first, because changing it clears setuid bits and capabilities.
     pub fn apply(&self, file: &File) -> io::Result<()> {
         fchown(file, Some(self.owner.0), Some(self.owner.1))?;
         fchmod(file, self.mode)?;
         for (name, value) in &self.xattrs {
             match file.set_xattr(name, value) {
-                // A file system without this kind of attribute; runc and containerd go on as well.
+                // The file system does not support this attribute. runc and containerd ignore that too.
                 Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => {}
                 done => done?,
             }
@@ -87,12 +87,13 @@ fn time(text: &[u8]) -> Option<TimeSpec> {
     Some(TimeSpec::new(seconds.parse().ok()?, nanoseconds))
 }
 
-/// A field of a header; an empty one is zero, as other readers of tar have it.
+/// Reads a numeric header field. An empty field is zero, as in other tar readers.
 fn number<T: Default>(field: &[u8], read: io::Result<T>) -> io::Result<T> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { read }
 }
 
-/// `trusted.*` would let a layer speak to overlayfs; anything else is not for images to set.
+/// Allows only file capabilities and `user.*`. `trusted.*` and `user.overlay.*` would let a layer control
+/// overlayfs.
 fn is_allowed_xattr(name: &OsStr) -> bool {
     let name = name.as_bytes();
     name == b"security.capability" || (name.starts_with(b"user.") && !name.starts_with(b"user.overlay."))

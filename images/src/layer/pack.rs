@@ -11,7 +11,7 @@ use tar::{Builder, EntryType, Header};
 use super::meta::Meta;
 use super::view::Node;
 
-/// By their paths from the root, so that directories come before what is in them.
+/// Entries by path relative to the root, so that directories sort before their contents.
 pub type Entries = BTreeMap<PathBuf, Entry>;
 
 #[expect(clippy::large_enum_variant, reason = "nearly all are copies")]
@@ -22,7 +22,7 @@ pub enum Entry {
         mode: u32,
         owner: (u32, u32),
     },
-    /// A new one, made then.
+    /// A new directory, with `seconds` as its modification time.
     Directory {
         owner: (u32, u32),
         seconds: u64,
@@ -31,13 +31,13 @@ pub enum Entry {
 }
 
 impl Entry {
-    /// A file as it is.
+    /// Copies a file with its current mode and owner.
     pub fn of(node: Node) -> Entry {
         Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (node.stat.uid(), node.stat.gid()), node }
     }
 }
 
-/// The attributes that an image may have.
+/// The file's extended attributes that are allowed in an image.
 pub fn xattrs(node: &Node) -> io::Result<Vec<(OsString, Vec<u8>)>> {
     if !node.stat.is_file() && !node.stat.is_dir() {
         return Ok(Vec::new());
@@ -101,7 +101,7 @@ fn copy(
         kind if kind.is_fifo() => tar.append_data(&mut header(EntryType::Fifo), path, io::empty()),
         kind if kind.is_symlink() => {
             let (mut header, target) = (header(EntryType::Symlink), node.target()?);
-            // Letter by letter, where the header has room.
+            // Store the target verbatim if it fits in the header.
             match header.set_link_name_literal(target.as_encoded_bytes()) {
                 Ok(()) => tar.append_data(&mut header, path, io::empty()),
                 Err(_) => tar.append_link(&mut header, path, target),

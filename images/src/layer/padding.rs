@@ -8,7 +8,7 @@ const BLOCK: u64 = 512;
 /// Supplies the missing padding after complete data. Truncated data or headers remain truncated.
 pub(super) struct Padded<'a, R> {
     inner: R,
-    /// Holds a value except while an entry's data is read.
+    /// `None` while an entry's data is being read, and `Some` otherwise.
     between_entries: &'a Cell<Option<u64>>,
     position: u64,
     /// The end of the block that the last entry's data ends in; 0 if that data was truncated.

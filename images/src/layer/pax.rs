@@ -8,7 +8,7 @@ use tar::{EntryType, Header};
 
 const BLOCK: usize = 512;
 
-/// Keeps what is read of an archive while `wanted` holds something: what stands before an entry's data.
+/// Records the bytes read while `wanted` is `Some`, which are the headers that precede an entry's data.
 pub(super) struct Heads<'a, R> {
     pub inner: R,
     pub wanted: &'a Cell<Option<u64>>,
@@ -30,7 +30,7 @@ impl<R: Read> Read for Heads<'_, R> {
 pub(super) struct Records<'a>(Vec<(&'a [u8], &'a [u8])>);
 
 impl<'a> Records<'a> {
-    /// `heads` end with the entry's header. What fills the block of the entry before may precede them.
+    /// `heads` ends with the entry's header, and may start with the previous entry's padding.
     pub fn of_heads(heads: &'a [u8]) -> io::Result<Records<'a>> {
         let mut rest = &heads[heads.len() % BLOCK..];
         while let Some((block, after)) = rest.split_at_checked(BLOCK) {
@@ -54,7 +54,7 @@ impl<'a> Records<'a> {
         Ok(Records::default())
     }
 
-    /// `LENGTH KEY=VALUE\n`, one after the other; the length is the whole record's.
+    /// Parses a sequence of `LENGTH KEY=VALUE\n` records. The length covers the whole record.
     fn parse(mut data: &'a [u8]) -> io::Result<Records<'a>> {
         let mut records = Vec::new();
         while data.first().is_some_and(|byte| *byte != 0) {
@@ -71,7 +71,7 @@ impl<'a> Records<'a> {
         Ok(Records(records))
     }
 
-    /// The last one of a key counts.
+    /// If a key is repeated, the last value wins.
     pub fn get(&self, key: &str) -> Option<&'a [u8]> {
         self.0.iter().rev().find(|(known, _)| *known == key.as_bytes()).map(|(_, value)| *value)
     }
@@ -80,7 +80,7 @@ impl<'a> Records<'a> {
         std::str::from_utf8(self.get(key)?).ok()?.parse().ok()
     }
 
-    /// Keys that begin so, without their beginning.
+    /// The records whose keys start with `prefix`, with the prefix removed.
     pub fn below(&self, prefix: &'static str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + '_ {
         self.0.iter().filter_map(move |(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, *value)))
     }

@@ -6,11 +6,11 @@ use std::io::{self, Read};
 
 use super::pax::Records;
 
-/// Against maps made to exhaust us.
+/// A limit against resource exhaustion by malicious maps.
 const PARTS_MAX: u64 = 1 << 20;
 const BLOCK: u64 = 512;
 
-/// The size of a file that is sparse; `None` in it for an older form than ours.
+/// A sparse file's real size. `None` if the file is not sparse, and `Some(None)` if its format is unsupported.
 pub(super) fn size(records: &Records<'_>) -> Option<Option<u64>> {
     let is_ours =
         records.get("GNU.sparse.major") == Some(b"1") && records.get("GNU.sparse.minor") == Some(b"0");
@@ -18,10 +18,10 @@ pub(super) fn size(records: &Records<'_>) -> Option<Option<u64>> {
     is_sparse.then(|| records.number("GNU.sparse.realsize").filter(|_| is_ours))
 }
 
-/// The whole file, its holes as zeros.
+/// Reads a sparse file with its holes filled with zeros.
 pub(super) struct Expanded<R> {
     data: R,
-    /// Where data begins, and how much of it there is.
+    /// The offset and length of each data region.
     parts: VecDeque<(u64, u64)>,
     at: u64,
     size: u64,
@@ -49,7 +49,7 @@ impl<R: Read> Expanded<R> {
     }
 }
 
-/// In decimal digits, on a line of its own.
+/// Reads a decimal number terminated by a newline.
 fn number(data: &mut impl Read, read: &mut u64) -> io::Result<u64> {
     let mut number: u64 = 0;
     for _ in 0..20 {

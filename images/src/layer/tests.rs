@@ -32,7 +32,7 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
 #[test]
 fn data_before_an_entry_is_not_part_of_its_name() {
     let mut archive = tar::Builder::new(Vec::new());
-    // A directory has no data; this one says that it has.
+    // A directory entry that declares data, which directories normally do not have.
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(EntryType::Directory);
     header.set_size(3 << 20);

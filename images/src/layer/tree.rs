@@ -21,29 +21,30 @@ use super::make;
 use super::meta::Meta;
 use crate::inroot::open_real;
 
-/// As the kernel has it.
+/// The limit on symlinks followed in one path, the same as the kernel's.
 pub(super) const LINKS_MAX: usize = 40;
 
 pub(super) struct Tree<'a> {
     root: OwnedFd,
     below: Below<'a>,
-    /// The last parent directory: entries come in order, so it is nearly always the next one's too.
+    /// Caches the last parent directory. Entries are ordered, so the next one usually has the same parent.
     last: Option<(PathBuf, Rc<Place>)>,
-    /// What is set at the end.
+    /// Directory metadata, which `finish` applies.
     directories: BTreeMap<PathBuf, Meta>,
-    /// Names that lower layers have and this one does not, unless it makes them anew, before or behind.
+    /// Whited-out paths. An entry of this layer at such a path is kept, whether it precedes or follows the
+    /// whiteout.
     hidden: BTreeSet<PathBuf>,
-    /// Directories of which only this layer's contents count.
+    /// Opaque directories, whose contents in lower layers are hidden.
     emptied: BTreeSet<PathBuf>,
-    /// Files of lower layers that are here because a link names them.
+    /// Files copied up from lower layers because they are hard link targets.
     copied: BTreeSet<PathBuf>,
-    /// Whether what lies below was asked for.
+    /// Whether the result depends on the lower layers.
     depends: bool,
 }
 
 /// A directory of the layer.
 pub(super) struct Place {
-    /// Without symlinks.
+    /// The resolved path, without symlinks.
     pub path: PathBuf,
     pub directory: OwnedFd,
 }
@@ -63,7 +64,7 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// The directory at a path; it is made if it lacks.
+    /// Opens the directory at a path, creating it if it is missing.
     pub fn place(&mut self, path: &Path) -> io::Result<Rc<Place>> {
         if let Some((_, place)) = self.last.as_ref().filter(|(known, _)| known == path) {
             return Ok(place.clone());
@@ -74,7 +75,7 @@ impl<'a> Tree<'a> {
         Ok(place)
     }
 
-    /// The directory at a path that had no symlinks when it was resolved.
+    /// Opens the directory at an already resolved path, creating it in this layer if needed. A symlink is an error.
     fn raise(&mut self, real: &Path) -> io::Result<OwnedFd> {
         let mut here = PathBuf::new();
         for name in real {
@@ -90,7 +91,7 @@ impl<'a> Tree<'a> {
         open_real(&self.root, real, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
 
-    /// The path of a directory without symlinks. What lacks is made, if wanted.
+    /// Resolves the symlinks in a directory path. Creates missing directories if `makes` is set.
     fn resolve(&mut self, path: &Path, makes: bool) -> io::Result<PathBuf> {
         let (mut real, mut links) = (PathBuf::new(), 0);
         let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
@@ -116,7 +117,8 @@ impl<'a> Tree<'a> {
         Ok(real)
     }
 
-    /// Makes sure that there is a directory, if wanted. Of a symlink it tells the target instead.
+    /// Returns the target if `at` is a symlink. Otherwise creates the directory if it is missing and `makes`
+    /// is set.
     fn enter(&mut self, at: &Path, makes: bool) -> io::Result<Option<OsString>> {
         match open_real(&self.root, at, OFlag::O_PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -163,13 +165,13 @@ impl<'a> Tree<'a> {
         Ok((self.open(at.parent().unwrap_or(Path::new("")))?, name))
     }
 
-    /// An entry of this layer is here now, with this to be set at the end if it is a directory.
+    /// Records that an entry was created. For a directory, `directory` is the metadata that `finish` applies.
     pub fn made(&mut self, at: PathBuf, directory: Option<Meta>) {
         self.copied.remove(&at);
         self.directories.extend(directory.map(|meta| (at, meta)));
     }
 
-    /// What lower layers have under a name is hidden, whether this one makes it anew or not.
+    /// Hides the lower layers' entry of this name, whether or not this layer recreates it.
     pub fn hide(&mut self, directory: &Path, name: &OsStr) -> io::Result<()> {
         self.depends = true;
         let directory = self.resolve(directory, false)?;
@@ -177,7 +179,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// What lower layers have in a directory is hidden.
+    /// Hides the lower layers' contents of a directory.
     pub fn empty(&mut self, directory: &Path) -> io::Result<()> {
         self.depends = true;
         let directory = self.resolve(directory, false)?;
@@ -185,7 +187,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// The directory and the name of what a hard link names.
+    /// The parent directory and name of a hard link's target, which is copied up if necessary.
     pub fn linked<'p>(&mut self, target: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
         let name = target.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let at = self.resolve(target.parent().unwrap_or(Path::new("")), true)?.join(name);
@@ -211,12 +213,13 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// What lower layers have and this one has not; then modes and times of directories, deepest first, now that nothing
-    /// more is written into them. Returns whether the layers below made a difference; an error names its path.
+    /// Writes the whiteouts, then sets directory modes and times, deepest first, now that nothing more is
+    /// written to them. Returns whether the result depends on the lower layers. An error includes the failing
+    /// path.
     pub fn finish(mut self) -> Result<bool, (PathBuf, io::Error)> {
         let each = |paths: Vec<PathBuf>, act: &mut dyn FnMut(&Path) -> io::Result<()>| {
             paths.into_iter().try_for_each(|path| match act(&path) {
-                // Replaced by something else later in the archive.
+                // Ignore paths that a later entry of the archive replaced.
                 Err(error) if !is_replaced(&error) => Err((path, error)),
                 _ => Ok(()),
             })
@@ -239,10 +242,10 @@ impl<'a> Tree<'a> {
         Ok(self.depends)
     }
 
-    /// Hides a name of lower layers. What this one has there stays, a directory without what they have in it.
+    /// Hides a path of the lower layers. An entry of this layer at that path is kept; a directory is made opaque.
     fn white_out(&mut self, path: &Path) -> io::Result<()> {
         if self.below.find(path)?.is_none() {
-            // The kernel lists whiteouts that hide nothing.
+            // A whiteout that hides nothing would show up in directory listings.
             return Ok(());
         }
         let parent = self.raise(path.parent().unwrap_or(Path::new("")))?;

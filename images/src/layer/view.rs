@@ -23,16 +23,16 @@ use crate::inroot::open_real;
 /// A file of any kind.
 #[derive(Clone)]
 pub struct Node {
-    /// From the root, without links.
+    /// The path relative to the root, with symlinks resolved.
     pub path: PathBuf,
     pub stat: Metadata,
-    /// The layers that have it, the topmost first; several of a directory only.
+    /// The layers that contain it, topmost first. Only a directory can have several.
     layers: Vec<Rc<File>>,
     ignore: Rc<Ignore>,
 }
 
 impl Node {
-    /// The root of these directories, lowest first. There is at least one.
+    /// The merged root of `layers`, lowest first. At least one layer is required.
     pub fn root(layers: &[PathBuf], ignore: Ignore) -> io::Result<Node> {
         let layers = layers
             .iter()
@@ -47,12 +47,12 @@ impl Node {
         self.path.file_name().unwrap_or_default()
     }
 
-    /// Whether both lie in the same layer.
+    /// Whether both files have the same topmost layer.
     pub fn is_beside(&self, other: &Node) -> bool {
         Rc::ptr_eq(&self.layers[0], &other.layers[0])
     }
 
-    /// A regular file or a directory.
+    /// Opens a regular file or a directory. Other types are an error.
     pub fn open(&self) -> io::Result<File> {
         if !self.stat.is_file() && !self.stat.is_dir() {
             return Err(io::Error::other(format!("/{} is not a regular file", self.path.display())));
@@ -60,7 +60,7 @@ impl Node {
         Ok(open_real(&*self.layers[0], &self.path, OFlag::O_NONBLOCK)?.into())
     }
 
-    /// Where a symlink leads.
+    /// The target of a symlink.
     pub fn target(&self) -> io::Result<OsString> {
         Ok(readlinkat(open_real(&*self.layers[0], &self.path, OFlag::O_PATH)?, "")?)
     }
@@ -98,7 +98,7 @@ impl Node {
         Ok(is_seen.then_some(node))
     }
 
-    /// In the order of their names.
+    /// The directory's entries, sorted by name.
     pub fn children(&self) -> io::Result<Vec<Node>> {
         let mut names = BTreeSet::new();
         for layer in self.layers.iter().filter(|_| self.stat.is_dir()) {
@@ -110,7 +110,7 @@ impl Node {
         names.iter().filter_map(|name| self.child(name).transpose()).collect()
     }
 
-    /// Follows a path from this root: where it leads, and what is there.
+    /// Resolves a path from this root. Returns the resolved path and the file there, if any.
     pub fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<Node>)> {
         let (mut real, mut way, mut links) = (PathBuf::new(), Vec::<Option<Node>>::new(), 0);
         let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();

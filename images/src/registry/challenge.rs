@@ -1,10 +1,10 @@
 //! Parses the `WWW-Authenticate` challenge of a registry's 401 response.
 
-/// One way to say who one is.
+/// An authentication scheme that the registry accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Challenge {
     Basic,
-    /// A token, from there.
+    /// A token, obtained from `realm`.
     Bearer {
         realm: String,
         service: Option<String>,
@@ -12,7 +12,7 @@ pub enum Challenge {
     },
 }
 
-/// The first challenge of a header that we can answer.
+/// Returns the first supported challenge in the header.
 pub fn parse(header: &str) -> Option<Challenge> {
     let (mut scheme, mut parameters) = (String::new(), Vec::new());
     for part in parts(header) {
@@ -35,7 +35,7 @@ pub fn parse(header: &str) -> Option<Challenge> {
     challenge(&scheme, &parameters)
 }
 
-/// What commas separate, those in quotes aside.
+/// Splits at commas outside quotes.
 fn parts(header: &str) -> Vec<&str> {
     let (mut parts, mut from, mut quoted, mut escaped) = (Vec::new(), 0, false, false);
     for (at, c) in header.char_indices() {

@@ -40,12 +40,12 @@ use super::way::{Proxies, Way};
 
 /// The timeout for connecting.
 const REACH: Duration = Duration::from_secs(5);
-/// After which a server that says nothing is given up.
+/// The timeout for a server that sends nothing.
 const SILENCE: Duration = Duration::from_secs(30);
-/// What a server gives in that time at least, if it has as much left: one that trickles holds nobody up.
+/// The minimum number of bytes per `LEAST_IN` until the body ends, so that a slow server cannot stall a pull.
 pub const LEAST: u64 = 64 << 10;
 const LEAST_IN: Duration = if cfg!(test) { Duration::from_millis(500) } else { Duration::from_secs(60) };
-/// The same where it has taken all of a blob, which it may look through or move first.
+/// The response timeout after a blob is fully uploaded. The server may verify or move the blob first.
 const SETTLING: Duration = Duration::from_secs(300);
 const REDIRECTS: usize = 8;
 
@@ -61,21 +61,21 @@ pub struct Http {
 #[derive(Clone)]
 pub struct Redirected(pub String);
 
-/// What is sent along; made anew for each try.
+/// A request body, which is recreated for each attempt.
 pub enum Payload<'a> {
     Nothing,
     Document(&'a [u8]),
-    /// Goes to nobody but the server that is asked.
+    /// Contains credentials, so it is never redirected to another server.
     Secret(&'a [u8]),
     Blob {
         open: &'a (dyn Fn() -> io::Result<File> + Sync),
         size: u64,
-        /// How much of it has gone.
+        /// The number of bytes sent so far.
         sent: &'a AtomicU64,
     },
 }
 
-/// Writes what a URL has into a file, by the same ways as images come.
+/// Downloads a URL to a file, with the same proxies and timeouts as an image pull.
 pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
     let http = Http::new(&Tls::default()).map_err(io::Error::other)?;
     let answer =
@@ -91,7 +91,7 @@ pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
 }
 
 impl Http {
-    /// Trusts what the machine trusts, and these certificates.
+    /// Creates a client that trusts the system's CAs and those in `options`.
     pub fn new(options: &Tls) -> Result<Http, RegistryError> {
         Http::by(Proxies::of_environment()?, options)
     }
@@ -111,7 +111,7 @@ impl Http {
         Ok(Http { client, proxies, resolver })
     }
 
-    /// The answer, its body unread.
+    /// Sends a request and follows redirects. Returns the response with its body unread.
     pub async fn send(
         &self,
         method: &Method,
@@ -126,7 +126,7 @@ impl Http {
             let host = url.host().ok_or_else(|| malformed(&url.to_string()))?.to_string();
             let mut request = Request::builder().method(method).uri(&url).header(USER_AGENT, "skein");
             match self.proxies.to(&url) {
-                // Names that only the proxy knows may well do.
+                // No local DNS lookup, because the name may be resolvable only by the proxy.
                 Some(_) => {
                     if let Some(value) = self.proxies.authorization(&url) {
                         request = request.header(PROXY_AUTHORIZATION, value);
@@ -160,7 +160,7 @@ impl Http {
                         "refusing to follow a redirect that would send credentials to another server".into();
                     return Err(RegistryError::Nonsense { at: server(&url), why });
                 }
-                // Those of hosts.toml may hold credentials too.
+                // Custom headers from hosts.toml may contain credentials too.
                 headers.retain(|(name, _)| [ACCEPT, RANGE, CONTENT_TYPE].contains(name));
             }
             url = next;
@@ -222,7 +222,7 @@ impl Http {
     }
 }
 
-/// Hands on a file's bytes as they are taken.
+/// Streams a file into a request body, counting the bytes in `sent`.
 async fn feed(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
     let (mut file, mut buffer) = (tokio::fs::File::from_std(file), vec![0; 128 << 10]);
     loop {
@@ -239,22 +239,22 @@ async fn feed(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
     }
 }
 
-/// A body that must come at some pace.
+/// A response body with a minimum transfer rate.
 pub struct Paced<'a> {
     body: Incoming,
     at: &'a str,
-    /// Since when, and how much since then.
+    /// The deadline of the current rate window. `came` counts the bytes received in it.
     time: Pin<Box<Sleep>>,
     came: u64,
 }
 
 impl<'a> Paced<'a> {
-    /// `at` is whom an error names.
+    /// `at` names the server in errors.
     pub fn new(body: Incoming, at: &'a str) -> Paced<'a> {
         Paced { body, at, time: Box::pin(sleep(LEAST_IN)), came: 0 }
     }
 
-    /// The next piece; none at the end.
+    /// The next chunk, or `None` at the end.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, RegistryError> {
         let broken = |why: String| RegistryError::Unreachable { at: self.at.into(), why };
         loop {
@@ -277,7 +277,7 @@ impl<'a> Paced<'a> {
     }
 }
 
-/// All of a body that has so many bytes at most.
+/// Reads a whole body. Fails if it is larger than `limit` bytes.
 pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
     let (mut bytes, mut body) = (Vec::new(), Paced::new(body, at));
     while let Some(piece) = body.piece().await? {
@@ -296,7 +296,7 @@ pub fn server(url: &Uri) -> String {
     format!("{}://{authority}", url.scheme_str().unwrap_or_default())
 }
 
-/// Where a redirect leads; not from TLS to plain text.
+/// Resolves a redirect's target. A downgrade from HTTPS to HTTP is rejected.
 pub fn follow(from: &Uri, to: &str) -> Option<Uri> {
     let next = match to {
         _ if to.contains("://") => to.to_string(),
@@ -313,7 +313,7 @@ pub fn follow(from: &Uri, to: &str) -> Option<Uri> {
     allowed.then_some(next)
 }
 
-/// What an error comes from in the end.
+/// Describes an error's root cause.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
@@ -344,7 +344,7 @@ fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots.add_parsable_certificates(named.iter().cloned());
-    // A machine without authorities can still speak plain HTTP.
+    // A node without CA certificates can still use plain HTTP.
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build().ok();
     let algorithms = provider.signature_verification_algorithms;
@@ -360,13 +360,13 @@ fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
     builder.with_client_auth_cert(chain, key).map_err(|error| invalid(certificate, &error))
 }
 
-/// Which certificates are taken: what authorities vouch for, and those that `hosts.toml` names, which often sign themselves.
+/// Accepts certificates signed by a trusted CA, and those listed in `hosts.toml`, which are often self-signed.
 #[derive(Debug)]
 struct Trust {
-    /// None if this machine knows no authorities.
+    /// `None` if this node has no CA certificates.
     verifier: Option<Arc<WebPkiServerVerifier>>,
     named: Vec<CertificateDer<'static>>,
-    /// Takes any certificate, where the machine's administrator says so.
+    /// Accept any certificate, if the administrator has configured that.
     skip_verify: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }

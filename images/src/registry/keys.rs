@@ -7,14 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-/// A user's name and password, and where they hold.
+/// A username and password, and the registry that they apply to.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
-    /// A registry, perhaps with the beginning of a path; `*` stands for a part of the host's name.
+    /// A registry, optionally with a path prefix. `*` is a wildcard within one label of the host name.
     place: String,
     user: String,
     password: String,
-    /// What some logins leave in place of a password: it gets tokens, and is for nothing else.
+    /// An identity token, which some logins store instead of a password. It is used only to request access tokens.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     identity: String,
 }
@@ -37,21 +37,21 @@ struct Entry {
     identitytoken: String,
 }
 
-/// The user's name where a credential helper gives an identity token as the password.
+/// The username with which a credential helper marks the password as an identity token.
 const TOKEN_USER: &str = "<token>";
 
 impl Key {
-    /// Those of a `config.json`: what a Secret of the type `kubernetes.io/dockerconfigjson` holds.
+    /// Parses a `config.json`, as stored in a Secret of type `kubernetes.io/dockerconfigjson`.
     pub fn of_config(json: &[u8]) -> Result<Vec<Key>, serde_json::Error> {
         Ok(keys(serde_json::from_slice::<Config>(json)?.auths))
     }
 
-    /// Those of the older `.dockercfg`.
+    /// Parses the legacy `.dockercfg` format.
     pub fn of_old_config(json: &[u8]) -> Result<Vec<Key>, serde_json::Error> {
         Ok(keys(serde_json::from_slice(json)?))
     }
 
-    /// The value of the header `Authorization`.
+    /// The `Authorization` header value for Basic authentication.
     pub fn basic(&self) -> String {
         format!("Basic {}", STANDARD.encode(format!("{}:{}", self.user, self.password)))
     }
@@ -60,7 +60,7 @@ impl Key {
         (!self.identity.is_empty()).then_some(&self.identity)
     }
 
-    /// Whether it is for this path of this registry.
+    /// Whether the credentials apply to this registry and repository path.
     pub fn fits(&self, registry: &str, path: &str) -> bool {
         let (host, prefix) = self.place.split_once('/').unwrap_or((&self.place, ""));
         let (patterns, parts) = (host.split(['.', ':']), registry.split(['.', ':']));
@@ -75,7 +75,7 @@ impl Key {
 
 fn keys(entries: BTreeMap<String, Entry>) -> Vec<Key> {
     let mut keys: Vec<Key> = entries.into_iter().filter_map(|(place, entry)| key(&place, entry)).collect();
-    // What holds for a path goes before what holds for all of a registry.
+    // Credentials for a path take precedence over those for a whole registry.
     keys.sort_by_key(|key| std::cmp::Reverse(key.place.len()));
     keys
 }

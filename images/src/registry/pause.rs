@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
 
-/// A pull sits out pauses up to this length, so many for one request; any other ends it.
+/// A pull waits out a `Retry-After` up to this long, at most `SAT_OUT` times per request. Otherwise it fails.
 pub const SHORT: Duration = Duration::from_secs(10);
 pub const SAT_OUT: usize = 3;
 const LONGEST: Duration = Duration::from_secs(3600);
@@ -18,7 +18,7 @@ pub fn asked(headers: &HeaderMap) -> Option<Duration> {
     (!pause.is_zero()).then_some(pause.min(LONGEST))
 }
 
-/// For the end of a message.
+/// Formats the delay as a suffix for an error message.
 pub fn told(pause: &Option<Duration>) -> String {
     pause.map(|pause| format!(" (retry after {} s)", pause.as_secs())).unwrap_or_default()
 }

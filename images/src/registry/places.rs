@@ -8,14 +8,14 @@ use hyper::header::HeaderName;
 use serde::Deserialize;
 use toml::{Table, Value};
 
-/// A server to ask.
+/// A registry server or mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// Up to and with `/v2`.
+    /// The base URL, including `/v2`.
     pub base: String,
-    /// Another name than the reference's: it has credentials of its own and is told whose images are meant.
+    /// A mirror has its own credentials, and requests to it name the upstream registry.
     pub is_mirror: bool,
-    /// Whether it says what a tag means.
+    /// Whether it may resolve tags to digests.
     pub resolves: bool,
     pub pulls: bool,
     pub pushes: bool,
@@ -41,7 +41,7 @@ impl Place {
     }
 }
 
-/// A file of the configuration is no good.
+/// A configuration file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum PlacesError {
     #[error("{path}: {source}")]
@@ -121,7 +121,7 @@ fn certificate_files(folder: &Path) -> Option<Tls> {
     (tls != Tls::default()).then_some(tls)
 }
 
-/// Who is asked in a registry's place, and has logins of his own.
+/// The host and port of each of a registry's mirrors, which have their own credentials.
 pub fn mirrors(directory: &Path, registry: &str) -> Result<Vec<String>, PlacesError> {
     let places = places(directory, registry)?;
     Ok(places.iter().filter(|place| place.is_mirror).map(|place| place.authority().into()).collect())
@@ -192,7 +192,7 @@ fn client_files(client: &Value, folder: &Path) -> Result<Option<(PathBuf, PathBu
     }
 }
 
-/// Registries of this machine speak plain HTTP, all others TLS.
+/// A registry's default URL: plain HTTP for loopback addresses, and HTTPS otherwise.
 fn own_server(registry: &str) -> String {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
     match host {

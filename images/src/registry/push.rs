@@ -17,28 +17,29 @@ use super::http::{self, Payload};
 use super::{AGAIN_MS, BREAKS, Key, Question, Registry, RegistryError, Server, challenge, escaped, places};
 use crate::Digest;
 
-/// A blob to be given to a registry.
+/// A blob to push.
 pub struct Blob<'a> {
     pub digest: Digest,
     pub size: u64,
-    /// An image there that may have it: the part of its name between registry and tag.
+    /// A repository in the same registry that may already have the blob, to mount it from.
     pub perhaps_of: Option<&'a str>,
     pub open: &'a (dyn Fn() -> io::Result<File> + Sync),
-    /// How much of it has gone.
+    /// The number of bytes sent so far.
     pub sent: &'a AtomicU64,
 }
 
-/// How a registry came to have a blob.
+/// The outcome of pushing a blob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Sent {
     WasThere,
-    /// From this image.
+    /// Mounted from this repository.
     Mounted(String),
     Uploaded,
 }
 
 impl Registry {
-    /// The first place that takes images is the one to push to. `neighbours` are images there that blobs may be taken from.
+    /// Creates a client for the first server that accepts pushes. `neighbours` are repositories to mount
+    /// blobs from.
     pub fn to_push(
         reference: &Reference,
         configured: &Path,
@@ -54,11 +55,11 @@ impl Registry {
         Ok(Registry { pushes: true, neighbours, ..Registry::of(reference, places, keys)? })
     }
 
-    /// What is asked for with a token.
+    /// The scopes to request for a token.
     pub(super) fn scopes(&self, challenged: Option<&str>) -> Vec<String> {
         match challenged {
             _ if self.path.is_empty() => Vec::new(),
-            // Whoever only looks whether a blob is there will write next.
+            // Request push access even for an existence check, because an upload follows.
             _ if self.pushes => {
                 let neighbours = self.neighbours.iter().map(|path| format!("repository:{path}:pull"));
                 std::iter::once(format!("repository:{}:pull,push", self.path)).chain(neighbours).collect()
@@ -68,7 +69,7 @@ impl Registry {
         }
     }
 
-    /// Sees to it that the registry has a blob. Where the line breaks, the blob is sent anew.
+    /// Ensures that the registry has a blob. After a transient error, the upload restarts from the beginning.
     pub async fn push_blob(&self, blob: &Blob<'_>) -> Result<Sent, RegistryError> {
         let mut breaks = 0;
         loop {
@@ -89,7 +90,7 @@ impl Registry {
             Err(error @ (RegistryError::Unreachable { .. } | RegistryError::Unresolved { .. })) => {
                 return Err(error);
             }
-            // Where it may not be looked for, it may still be taken.
+            // The registry may accept the upload even if it rejects the existence check.
             Err(_) => {}
         }
         let mut begun = None;
@@ -120,7 +121,7 @@ impl Registry {
         Ok(Sent::Uploaded)
     }
 
-    /// Takes a manifest there, whose blobs must be there: under its digest, or under the image's tag.
+    /// Pushes a manifest under `digest` if given, or else under the image's tag. Its blobs must be pushed first.
     pub async fn push_manifest(
         &self,
         document: &[u8],
@@ -132,7 +133,7 @@ impl Registry {
         self.tell(&Method::PUT, &what, Payload::Document(document), Some(media_type)).await.map(drop)
     }
 
-    /// Whether a registry knows a user. One that asks nobody who he is takes anybody.
+    /// Verifies credentials with a registry. A registry that requires no authentication accepts any.
     pub async fn check_user(registry: &str, configured: &Path, key: &Key) -> Result<(), RegistryError> {
         let name = registry.to_string();
         let nonsense = |why: &str| RegistryError::Nonsense { at: name.clone(), why: why.into() };
@@ -193,7 +194,7 @@ impl Registry {
     }
 }
 
-/// What may go well the next time.
+/// Whether a retry may succeed.
 fn is_passing(error: &RegistryError) -> bool {
     match error {
         RegistryError::Unreachable { .. } => true,

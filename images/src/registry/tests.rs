@@ -12,7 +12,7 @@ mod services;
 
 const LAYER: &[u8] = b"not a layer, but the bytes of one";
 
-/// Status and headers, then the body.
+/// Builds an HTTP response from the status line and headers in `head`, and a body.
 pub fn answer(head: &str, body: &[u8]) -> Vec<u8> {
     let length = if head.contains("Content-Length") {
         String::new()
@@ -40,7 +40,8 @@ fn index() -> Vec<u8> {
     json!({"schemaVersion": 2, "manifests": all}).to_string().into()
 }
 
-/// What the registry `127.0.0.1:PORT` says; its blobs are with `localhost:PORT`, which must not see its tokens.
+/// Responds as the registry `127.0.0.1:PORT`. Blobs are served by `localhost:PORT`, which must not receive
+/// the tokens.
 fn respond(request: &str, port: u16) -> Vec<u8> {
     let path = request.split(' ').nth(1).unwrap();
     let header = |name: &str| {
@@ -97,14 +98,14 @@ async fn serve(listener: TcpListener) {
                 Err(_) => break,
             }
         }
-        // A connection that was only tried says nothing.
+        // The client may connect without sending a request.
         if !request.is_empty() {
             let _ = stream.write_all(&respond(&String::from_utf8(request).unwrap(), port)).await;
         }
     }
 }
 
-/// Runs this with a registry beside it, whose port it is told.
+/// Runs `act` with the port of a running fake registry.
 fn with_registry<T>(act: impl AsyncFnOnce(u16) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -196,7 +197,7 @@ fn what_keeps_a_mirror_from_helping_is_told() {
             )),
             "{text}"
         );
-        // One that has not got it is no trouble.
+        // A mirror that merely lacks the image is not mentioned in the error.
         let text = ask(&keys(port)).await.to_string();
         assert!(text.contains("Connection refused") && !text.contains("mirror"), "{text}");
     });
@@ -212,7 +213,7 @@ fn a_registry_that_speaks_tls_is_not_asked_in_plain_text() {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let _ = stream.read_u8().await;
-                // What TLS says of a message that is none.
+                // A TLS alert, as sent in response to plain text.
                 let _ = stream.write_all(b"\x15\x03\x01\x00\x02\x02\x46").await;
             }
         };

@@ -16,7 +16,7 @@ struct Token {
 }
 
 impl Registry {
-    /// The value of the header that answers a challenge; none where it cannot be answered so.
+    /// The `Authorization` value for a challenge, or `None` if `key` cannot satisfy it.
     pub(super) async fn authorization(
         &self,
         server: &Server,

@@ -23,7 +23,7 @@ use tower_service::Service;
 use super::RegistryError;
 use super::resolver::Resolver;
 
-/// Which servers are asked through which proxy.
+/// Selects the proxy for each server.
 #[derive(Clone)]
 pub struct Proxies(Arc<Matcher>);
 
@@ -36,7 +36,7 @@ impl Proxies {
         Proxies::new(read("HTTPS_PROXY"), read("HTTP_PROXY"), &read("NO_PROXY").1)
     }
 
-    /// Each with the name of its variable; none where it is empty.
+    /// Each proxy is given as its variable's name and value. An empty value means no proxy.
     pub fn new(
         https: (&'static str, String),
         http: (&'static str, String),
@@ -62,19 +62,20 @@ impl Proxies {
         if is_here { None } else { self.0.intercept(server) }
     }
 
-    /// What a proxy wants to be told with each request; through a tunnel it is told once.
+    /// The `Proxy-Authorization` value for a plain HTTP request. For HTTPS it is sent once, when the tunnel
+    /// is opened.
     pub fn authorization(&self, server: &Uri) -> Option<HeaderValue> {
         let proxy = self.to(server).filter(|_| server.scheme_str() == Some("http"))?;
         proxy.basic_auth().cloned()
     }
 }
 
-/// Makes connections.
+/// Opens connections, directly or through a proxy.
 #[derive(Clone)]
 pub struct Way {
     pub proxies: Proxies,
     pub straight: HttpConnector<Resolver>,
-    /// A proxy may speak TLS itself.
+    /// The connection to the proxy may itself use TLS.
     pub to_proxy: HttpsConnector<HttpConnector<Resolver>>,
 }
 
@@ -107,10 +108,10 @@ impl Service<Uri> for Way {
     }
 }
 
-/// A connection.
+/// A connection to a server or proxy.
 pub struct Line {
     stream: MaybeHttpsStream<TokioIo<TcpStream>>,
-    /// It ends at a proxy, which must be told whom each request is for.
+    /// Whether the peer is an HTTP proxy, so that requests must carry absolute URLs.
     asks_proxy: bool,
 }
 

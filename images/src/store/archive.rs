@@ -23,7 +23,7 @@ use crate::layer::{BEFORE_DATA_MAX, Bounded, decompress};
 use crate::manifest::{DOCUMENT_MAX, Descriptor, Index, Manifest, ManifestError};
 
 const ENTRIES_MAX: usize = 20_000;
-/// Far above what tools call the files of an image.
+/// Far longer than any path that tools write in an image archive.
 const PATH_MAX: usize = 500;
 const INDEX_DEPTH_MAX: usize = 4;
 const LINKS_MAX: usize = 8;
@@ -31,7 +31,7 @@ pub(super) const NAME: &str = "org.opencontainers.image.ref.name";
 /// containerd and newer Docker put the full name here.
 pub(super) const FULL_NAME: &str = "io.containerd.image.name";
 
-/// An error in one line: tar's quote what they could not read.
+/// Shortens an error to one line, because the `tar` crate's errors quote the unreadable bytes.
 fn brief(error: &io::Error) -> String {
     let text: String = error.to_string().chars().take_while(|c| matches!(c, ' '..='~')).collect();
     match text.char_indices().nth(120) {
@@ -77,19 +77,19 @@ pub enum ArchiveError {
     Store(#[source] io::Error),
 }
 
-/// An image that the store now has whole.
+/// An image whose blobs are all in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
-    /// As the archive or the caller names it; none when neither does.
+    /// The name from the archive or the caller, if either gives one.
     pub name: Option<String>,
     pub manifest: Digest,
-    /// The index that the archive has it in, if any: registries give the digest of that one.
+    /// The index that lists it in the archive, if any. Registries report the index's digest.
     pub index: Option<Digest>,
     /// Manifest, configuration and layers with their sizes.
     pub blobs: Vec<(Digest, u64)>,
     /// The architecture that it was selected for, if it comes from an index.
     pub architecture: Option<String>,
-    /// The images of the same index for further architectures.
+    /// The images of the same index for other architectures.
     pub others: Vec<Loaded>,
 }
 
@@ -115,7 +115,7 @@ impl ImageStore {
         self.load_if(reader, name, &[api::ARCHITECTURE.into()], |_| None)
     }
 
-    /// The same for these architectures, unless `refuses` says why an image cannot have its name.
+    /// Like `load_archive`, for these architectures. Fails if `refuses` returns a reason to reject an image's name.
     pub fn load_if(
         &self,
         mut reader: impl BufRead,
@@ -147,13 +147,13 @@ impl ImageStore {
 struct Load<'a> {
     store: &'a ImageStore,
     staged: BTreeMap<Digest, (Staged, u64)>,
-    /// What the archive's paths stand for.
+    /// The archive's entries, by path.
     files: BTreeMap<String, Entry>,
 }
 
 enum Entry {
     File(Digest),
-    /// As old Docker wrote a layer that another image has as well.
+    /// Old Docker versions write a layer that is shared with another image as a link.
     Link(String),
 }
 
@@ -175,7 +175,7 @@ impl Load<'_> {
             let path = path.trim_start_matches("./").to_string();
             let kind = entry.header().entry_type();
             if path.len() > PATH_MAX {
-                // Nothing of an image is called so.
+                // Skipped: no image file has such a long path.
             } else if kind.is_file() {
                 let size = entry.size();
                 let digest = self.take(&path, size, &mut entry)?;
@@ -188,14 +188,14 @@ impl Load<'_> {
                 let target = resolved(from, &target);
                 self.files.insert(path, Entry::Link(target));
             }
-            // The rest of its data is no part of the next entry's name.
+            // Drain the remaining data, so that it does not count against the next entry's header limit.
             io::copy(&mut entry, &mut io::sink()).map_err(ArchiveError::Damaged)?;
             left.set(Some(BEFORE_DATA_MAX));
         }
         Ok(())
     }
 
-    /// Keeps a file aside. `announced` is the size that the tar's header gives.
+    /// Copies a file to the staging directory. `announced` is the size from the tar header.
     fn take(&mut self, path: &str, announced: u64, entry: &mut impl Read) -> Result<Digest, ArchiveError> {
         let staged = Staged(self.store.stage());
         let (got, size) = copy_hashed(entry, &staged.0)?;
@@ -211,7 +211,7 @@ impl Load<'_> {
         Ok(got)
     }
 
-    /// What lies under a path of the archive, links followed.
+    /// The digest of the file at a path in the archive, following links.
     fn file(&self, path: &str) -> Option<Digest> {
         let mut path = path.trim_start_matches("./");
         for _ in 0..LINKS_MAX {
@@ -223,7 +223,7 @@ impl Load<'_> {
         None
     }
 
-    /// A document that the archive may have, by its path.
+    /// Parses a JSON file of the archive, if it is present.
     fn parsed<T: DeserializeOwned>(&self, file: &'static str) -> Result<Option<T>, ArchiveError> {
         let Some(digest) = self.file(file) else { return Ok(None) };
         let parsed = serde_json::from_slice(&self.bytes(&digest)?);
@@ -349,7 +349,7 @@ impl Load<'_> {
         bytes.map_err(|source| ManifestError::Unreadable { digest, source }.into())
     }
 
-    /// Only what an image needs; anything else in the archive is dropped with the staging files.
+    /// Publishes only the blobs that the images need. The other staged files are deleted on drop.
     fn publish(&self, images: &[Loaded]) -> Result<(), ArchiveError> {
         let mut done = BTreeSet::new();
         for (digest, _) in images.iter().flat_map(Loaded::all).flat_map(|image| image.blobs.iter().rev()) {
@@ -362,7 +362,7 @@ impl Load<'_> {
     }
 }
 
-/// Where a link leads that lies in this folder.
+/// Resolves a link's target relative to the link's directory.
 fn resolved(folder: &str, target: &str) -> String {
     let mut parts: Vec<&str> = folder.split('/').filter(|part| !part.is_empty()).collect();
     for part in target.split('/') {

@@ -17,7 +17,7 @@ use crate::{Digest, files};
 pub struct Layer {
     pub blob: Digest,
     pub size: u64,
-    /// The digest of its archive before packing.
+    /// The digest of the uncompressed archive (the diff ID).
     pub diff: Digest,
 }
 
@@ -44,7 +44,7 @@ impl ImageStore {
         Ok(Some(Layer { blob, size, diff: Digest::from_bytes(diff.finalize().into()) }))
     }
 
-    /// Its digest and size.
+    /// Stores a JSON document. Returns its digest and size.
     pub(crate) fn put_document(&self, document: &impl Serialize) -> io::Result<(Digest, u64)> {
         let bytes = serde_json::to_vec(document)?;
         let (digest, size) = (Digest::of(&bytes), bytes.len() as u64);
@@ -54,7 +54,7 @@ impl ImageStore {
         Ok((digest, size))
     }
 
-    /// An empty directory for a while.
+    /// Creates an empty temporary directory.
     pub(crate) fn scratch(&self) -> io::Result<StagedTree> {
         let staged = StagedTree(self.stage());
         files::open_dir(&staged.0).map(|()| staged)

@@ -12,10 +12,10 @@ use super::{ImageStore, ManifestError};
 use crate::Digest;
 use crate::manifest::OCI_MANIFEST;
 
-/// Tar's unit.
+/// The tar block size.
 const BLOCK: u64 = 512;
 
-/// An image to be saved, with the names that it is to have; they may be none.
+/// An image to save, with zero or more names.
 #[derive(Clone, Debug)]
 pub struct Saved {
     pub manifest: Digest,
@@ -30,7 +30,7 @@ pub struct Saving {
 }
 
 impl ImageStore {
-    /// Looks up what an archive of these images holds. All their blobs must be here.
+    /// Plans an archive of these images. All their blobs must be in the store.
     pub fn save(&self, images: &[Saved]) -> Result<Saving, ManifestError> {
         let (mut index, mut listed, mut blobs) = (Vec::new(), Vec::new(), BTreeMap::new());
         for Saved { manifest: digest, names } in images {
@@ -39,7 +39,7 @@ impl ImageStore {
             let described = |name: Option<&String>| {
                 let mut entry = json!({"mediaType": kind, "digest": digest, "size": document.len()});
                 if let Some(name) = name {
-                    // podman reads the second one, and takes it for a whole name.
+                    // podman reads the second annotation and treats it as a full name.
                     entry["annotations"] = json!({FULL_NAME: name, NAME: name});
                 }
                 entry
@@ -65,14 +65,14 @@ impl ImageStore {
 }
 
 impl Saving {
-    /// How long the archive is.
+    /// The archive's size in bytes.
     pub fn length(&self) -> u64 {
         let documents = self.documents.iter().map(|(_, bytes)| bytes.len() as u64);
         let sizes = documents.chain(self.blobs.values().copied());
         sizes.map(|size| BLOCK + size.div_ceil(BLOCK) * BLOCK).sum::<u64>() + 2 * BLOCK
     }
 
-    /// Writes it, and ends early at a blob whose bytes are not those of its digest any more.
+    /// Writes the archive. Fails at the first blob that no longer matches its digest.
     pub fn write(&self, store: &ImageStore, to: impl Write) -> io::Result<()> {
         let mut tar = tar::Builder::new(to);
         for (name, bytes) in &self.documents {

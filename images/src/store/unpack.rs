@@ -36,7 +36,7 @@ pub enum UnpackError {
 }
 
 impl UnpackError {
-    /// The blob that is missing here now because its bytes were damaged.
+    /// The blob that was found corrupted and is now missing from the store.
     pub fn damaged(&self) -> Option<Digest> {
         match self {
             Self::DamagedBlob(digest) | Self::Manifest(ManifestError::Damaged(digest)) => Some(*digest),
@@ -46,7 +46,7 @@ impl UnpackError {
 }
 
 impl ImageStore {
-    /// The layer directories, lowest first, and the configuration. Unpacks what is not there yet.
+    /// The layer directories, lowest first, and the configuration. Unpacks missing layers.
     pub fn unpacked(&self, manifest: &Digest) -> Result<(Vec<PathBuf>, ImageConfig), UnpackError> {
         let document = self.manifest(manifest)?;
         let config = self.config(&document)?;
@@ -63,7 +63,8 @@ impl ImageStore {
                     unpacked.map_err(|error| self.blamed(error))?
                 }
             };
-            // Of one that comes twice the upper covers the lower, and the kernel takes no directory twice.
+            // The kernel rejects duplicate directories. For a repeated layer, the upper occurrence covers the
+            // lower.
             directories.retain(|known| *known != directory);
             directories.push(directory);
         }
@@ -75,7 +76,7 @@ impl ImageStore {
         [alone, dependent].into_iter().find(|directory| directory.is_dir())
     }
 
-    /// Bytes that are no longer those of their digest explain any failure to read them.
+    /// Attributes an unpack error to disk corruption if the blob no longer matches its digest.
     fn blamed(&self, error: UnpackError) -> UnpackError {
         match error {
             UnpackError::Layer { blob, .. } | UnpackError::WrongDiffId { blob, .. }
@@ -87,7 +88,7 @@ impl ImageStore {
         }
     }
 
-    /// `below` are the directories of the layers under it, lowest first.
+    /// `below` lists the lower layers' directories, lowest first.
     fn unpack_layer(&self, blob: &Digest, ids: &LayerIds, below: &[PathBuf]) -> Result<PathBuf, UnpackError> {
         let (blob, diff_id) = (*blob, ids.diff);
         let lock = self.unpacking().entry(diff_id).or_default().clone();
@@ -105,7 +106,7 @@ impl ImageStore {
         let mut hashed = Hashed { reader, hasher: Sha256::new() };
         let depends = unpack(&mut hashed, &staged.0, below);
         let depends = depends.map_err(|source| UnpackError::Layer { blob, source })?;
-        // What follows the archive's end mark is part of the digest too.
+        // The digest also covers any data after the archive's end marker.
         io::copy(&mut hashed, &mut io::sink()).map_err(damaged)?;
         let got = Digest::from_bytes(hashed.hasher.finalize().into());
         if got != diff_id {
@@ -122,8 +123,8 @@ impl ImageStore {
         let [alone, dependent, old] = ids.names().map(|name| self.layers.join(name));
         let directory = if depends { dependent } else { alone };
         let layers = fs::File::open(&self.layers)?;
-        // What the first release unpacked may be under a container that runs. It is as good, and takes the new name without
-        // taking room twice.
+        // A directory with the legacy name may be in use by a running container. Its contents are the same,
+        // so rename it instead of storing the layer twice.
         if !depends && old.is_dir() {
             fs::rename(&old, &directory)?;
         } else {
@@ -135,17 +136,17 @@ impl ImageStore {
     }
 }
 
-/// What a layer is known by.
+/// The digests that identify a layer.
 pub(super) struct LayerIds {
-    /// The digest of its archive.
+    /// The diff ID: the digest of the uncompressed archive.
     pub diff: Digest,
-    /// The same with all that lies below, as the image specification has it.
+    /// The chain ID of the OCI image specification, which also covers all lower layers.
     pub chain: Digest,
 }
 
 impl LayerIds {
-    /// The names of a directory for any image with this layer, of one that depends on the layers below, and of one that the
-    /// first release made, which did not tell them apart.
+    /// The possible directory names: for a layer that is independent of its lower layers, for one that
+    /// depends on them, and the legacy name, which made no such distinction.
     pub fn names(&self) -> [String; 3] {
         let (diff, chain) = (self.diff.hex(), self.chain.hex());
         [format!("diff-{diff}"), format!("chain-{chain}"), diff]
@@ -161,7 +162,7 @@ pub(super) fn layer_ids(diff_ids: &[Digest]) -> impl Iterator<Item = LayerIds> {
     })
 }
 
-/// The last one to hold a layer's lock takes it off the list.
+/// Removes a layer's lock from the map when its last holder is dropped.
 struct Forget<'a> {
     store: &'a ImageStore,
     diff_id: &'a Digest,
@@ -171,14 +172,14 @@ struct Forget<'a> {
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
         let mut all = self.store.unpacking();
-        // This one's own, and the list's.
+        // One reference is this holder's, and one is the map's.
         if Arc::strong_count(self.lock) <= 2 {
             all.remove(self.diff_id);
         }
     }
 }
 
-/// A directory that goes with this.
+/// A directory that is deleted on drop.
 pub(crate) struct StagedTree(pub PathBuf);
 
 impl Drop for StagedTree {

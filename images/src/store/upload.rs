@@ -11,7 +11,7 @@ use super::ImageStore;
 use super::blob::{PutError, Staged, publish};
 use crate::Digest;
 
-/// Bytes on their way in. Dropped before `finish`, they leave nothing.
+/// A blob being uploaded. Dropping it before `finish` discards the data.
 #[derive(Debug)]
 pub struct Upload {
     blobs: PathBuf,
@@ -30,7 +30,7 @@ impl ImageStore {
 }
 
 impl Upload {
-    /// Bytes so far.
+    /// The number of bytes written so far.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -47,7 +47,7 @@ impl Upload {
         Digest::from_bytes(self.hasher.clone().finalize().into())
     }
 
-    /// The blob's size.
+    /// Verifies and publishes the blob. Returns its size.
     pub fn finish(self, digest: &Digest) -> Result<u64, PutError> {
         let digest = *digest;
         let got = Digest::from_bytes(self.hasher.finalize().into());

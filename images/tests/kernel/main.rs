@@ -35,7 +35,7 @@ fn store_image(store: &ImageStore, layers: &[Vec<u8>]) -> Digest {
     Digest::of(manifest.as_bytes())
 }
 
-/// Mounts where only this thread sees it.
+/// An overlay mount that only this thread sees.
 struct Mounted(PathBuf);
 
 impl Mounted {
@@ -103,7 +103,7 @@ fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
     let layers = [model.layer(&base), model.layer(&upper)];
     let found = seen(place.path(), &store, &layers);
     model::compare(&found, &model.seen(), "the image");
-    // The model is believed as far as this.
+    // Explicit checks, so that the test does not rely on the model alone.
     assert_eq!(found["tmp"].mode, 0o1777);
     assert_eq!(found["tmp"].xattrs["user.kept"], b"yes");
     assert_eq!((found["srv/data"].mode, found["srv/data"].owner), (0o2770, 33));
@@ -116,7 +116,7 @@ fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
     );
 }
 
-/// GNU tar's archives of a large file with little in it, and of attributes with bytes that end lines.
+/// Uses GNU tar's archives of a large sparse file, and of attribute values that contain newlines.
 #[test]
 fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
     let place = in_own_mounts();
@@ -130,7 +130,7 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
     file.write_all_at(b"middle", 20 << 20).unwrap();
     file.set_len(64 << 20).unwrap();
     std::fs::write(&odd, "odd").unwrap();
-    // The second capability is CAP_FOWNER with CAP_DAC_OVERRIDE: a line break.
+    // The capability mask `CAP_FOWNER | CAP_DAC_OVERRIDE` is 0x0a, a newline.
     let values = [
         ("user.lines", b"a\n\n=b\n".as_slice()),
         ("security.capability", b"\x01\0\0\x02\n\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"),
@@ -167,9 +167,9 @@ fn only_images_with_the_same_below_share_what_depends_on_it() {
     let images = [
         vec![base(0o1777), named.clone(), unnamed.clone()],
         vec![base(0o700), named.clone(), unnamed.clone()],
-        // At the bottom it depends on there being nothing.
+        // As the lowest layer, its contents depend on there being no lower layers.
         vec![unnamed.clone(), named.clone()],
-        // The kernel takes no directory twice.
+        // The kernel rejects duplicate directories.
         vec![named.clone(), base(0o1777), named.clone(), unnamed.clone()],
     ];
     let modes = images.each_ref().map(|layers| seen(place.path(), &store, layers)["tmp"].mode);
@@ -194,7 +194,7 @@ fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them
         Model::new().layer(&[entry("tmp", What::Directory).mode(0o1777), entry("a", What::File("a".into()))]),
         Model::new().layer(&[entry("tmp/b", What::File("b".into()))]),
     ];
-    // As they were: each by the digest of its archive alone, the second without what the first says of /tmp.
+    // The legacy layout: directories are named by diff ID only, and the second does not inherit the mode of /tmp.
     let old = layers.each_ref().map(|layer| data.join("layers").join(Digest::of(layer).hex()));
     std::fs::create_dir_all(old[0].join("tmp")).unwrap();
     std::fs::set_permissions(old[0].join("tmp"), std::fs::Permissions::from_mode(0o1777)).unwrap();

@@ -14,7 +14,7 @@ pub enum What {
     Symlink(String),
     /// A hard link to this path.
     Link(String),
-    /// Hides this name, or all of this directory, of lower layers.
+    /// `Whiteout` hides a path of the lower layers, and `Opaque` hides a directory's contents.
     Whiteout,
     Opaque,
 }
@@ -50,23 +50,23 @@ impl Entry {
     }
 }
 
-/// What is at a path.
+/// A file of any type.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub what: What,
     pub mode: u32,
     pub owner: u32,
-    /// 0 for the time of the test.
+    /// 0 stands for the current time.
     pub time: u64,
     pub xattrs: BTreeMap<String, Vec<u8>>,
-    /// Of a file with several names the first of them.
+    /// The first path of a hard-linked file.
     pub first_name: String,
 }
 
-/// All paths but the root.
+/// All paths except the root.
 pub type Seen = BTreeMap<String, Node>;
 
-/// Everything that lies in a directory.
+/// Lists a directory recursively.
 pub fn seen(root: &Path) -> Seen {
     let (mut found, mut names) = (Seen::new(), BTreeMap::new());
     let mut rest = vec![root.to_path_buf()];
@@ -103,7 +103,7 @@ pub fn seen(root: &Path) -> Seen {
     found
 }
 
-/// Says the first difference and no more.
+/// Fails on the first difference.
 pub fn compare(found: &Seen, wanted: &Seen, what: &str) {
     let paths: BTreeSet<&String> = found.keys().chain(wanted.keys()).collect();
     for path in paths {
@@ -113,10 +113,10 @@ pub fn compare(found: &Seen, wanted: &Seen, what: &str) {
 
 #[derive(Default)]
 pub struct Model {
-    /// Which file a path names.
+    /// Maps each path to an index into `files`.
     names: BTreeMap<String, usize>,
     files: Vec<Node>,
-    /// What the present layer has written, directories aside.
+    /// The non-directories that the current layer has written.
     own: BTreeSet<String>,
 }
 
@@ -131,7 +131,7 @@ impl Model {
         self.names.iter().map(|(path, id)| (path.clone(), node(id))).collect()
     }
 
-    /// The archive of these entries, which are applied.
+    /// Applies the entries to the model and returns them as an archive.
     pub fn layer(&mut self, entries: &[Entry]) -> Vec<u8> {
         self.own.clear();
         for entry in entries {
@@ -140,7 +140,7 @@ impl Model {
         archive(entries)
     }
 
-    /// One that no tool would write, but any may: whiteouts first, then each path once.
+    /// A random layer that is unrealistic but valid: whiteouts first, then each path at most once.
     pub fn random_layer(&mut self, random: &mut Random) -> Vec<u8> {
         self.own.clear();
         let mut entries: Vec<Entry> = Vec::new();
@@ -182,7 +182,7 @@ impl Model {
         archive(&entries)
     }
 
-    /// False if it cannot be.
+    /// Returns `false` if the entry cannot be applied.
     fn apply(&mut self, entry: &Entry) -> bool {
         let (parent, name) = entry.path.rsplit_once('/').unwrap_or(("", &entry.path));
         let before = self.names.clone();
@@ -228,7 +228,7 @@ impl Model {
                     return false;
                 }
                 if !self.own.contains(&target) {
-                    // As overlayfs has it, a file that is copied up leaves its other names.
+                    // As in overlayfs, copying a file up breaks its other hard links.
                     let node = self.files[id].clone();
                     self.insert(&target, node);
                 }
@@ -259,7 +259,7 @@ impl Model {
         self.names.retain(|known, _| !(Path::new(known).starts_with(path) && (itself || known != path)));
     }
 
-    /// A directory's path without symlinks; it is made where it lacks.
+    /// Resolves the symlinks in a directory path, creating missing directories.
     fn resolve(&mut self, path: &str) -> Option<String> {
         let (mut real, mut links) = (String::new(), 0);
         let mut rest: Vec<String> = path.split('/').rev().map(String::from).collect();
@@ -346,7 +346,7 @@ fn archive(entries: &[Entry]) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-/// Numbers that a seed gives (splitmix64).
+/// A seeded random number generator (splitmix64).
 pub struct Random(pub u64);
 
 impl Random {

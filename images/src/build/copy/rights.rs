@@ -8,14 +8,14 @@ use crate::layer::view::Node;
 
 const DATABASE_MAX: u64 = 1 << 20;
 
-/// `USER[:GROUP]`. Without a group it is the user's own, or that of the same number.
+/// Parses `USER[:GROUP]`. The group defaults to the user's primary group, or to the UID for a numeric user.
 pub fn owner(root: &Node, text: &str) -> Result<(u32, u32), StepError> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let (uid, own) = numbers(root, "/etc/passwd", if user.is_empty() { "0" } else { user })?;
     Ok((uid, if group.is_empty() { own } else { numbers(root, "/etc/group", group)?.0 }))
 }
 
-/// The third and fourth field of a name's line.
+/// Looks up `name` in a passwd or group file and returns the third and fourth fields (the IDs).
 fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError> {
     if let Ok(number) = if name == "root" { Ok(0) } else { name.parse() } {
         return Ok((number, number));
@@ -33,7 +33,7 @@ fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError>
         .ok_or(format!("the image has no {name} in {file}: add it before this step, or use a numeric ID"))?)
 }
 
-/// What chmod makes of a file's mode.
+/// Applies an octal or symbolic chmod expression to the mode `before`.
 pub fn mode(text: &str, before: u32) -> Option<u32> {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);

@@ -13,12 +13,12 @@ use super::*;
 use crate::manifest::OCI_MANIFEST;
 use crate::registry::tests::{answer, keys};
 
-/// Longer than what sockets hold.
+/// Larger than the socket buffers.
 const SIZE: usize = 8 << 20;
 
 #[derive(Default)]
 struct Shelf {
-    /// Paths with what lies there.
+    /// The stored contents, by path.
     kept: BTreeMap<String, Vec<u8>>,
     asked: Vec<String>,
     broke: bool,

@@ -12,14 +12,14 @@ use crate::registry::http::LEAST;
 use crate::registry::*;
 use crate::{ImageStore, PutError};
 
-/// What follows an answer's bytes.
+/// What the server does after sending a response.
 enum Then {
     Close,
-    /// These again and again, so often.
+    /// Sends these bytes forever, at this interval.
     Repeat(&'static [u8], Duration),
 }
 
-/// A registry on this port, and what it says to a method and path.
+/// Serves a fake registry that responds with the result of `respond`.
 async fn serve(listener: TcpListener, respond: impl Fn(&str) -> (Vec<u8>, Then)) {
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -41,7 +41,7 @@ async fn serve(listener: TcpListener, respond: impl Fn(&str) -> (Vec<u8>, Then))
     }
 }
 
-/// Pulls as an agent does, into a store of its own. Returns why not.
+/// Pulls into a fresh store, as the agent does. Returns the error message.
 async fn pull(registry: &Registry) -> String {
     let place = tempfile::tempdir().unwrap();
     let store = ImageStore::open(place.path()).unwrap();
@@ -72,7 +72,7 @@ async fn pull(registry: &Registry) -> String {
     came.map_or_else(|error| error.to_string(), |()| kept.unwrap_err().to_string())
 }
 
-/// What is said of an image whose registry answers so where it would tell the truth otherwise.
+/// Returns the pull error from a registry whose correct responses are overridden by `respond`.
 fn lie(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -126,7 +126,7 @@ fn manifests_that_lie_are_refused() {
         })
     };
     let itself = {
-        // Whatever digest it names, it comes again.
+        // An index that is served for every digest, including the one that it lists.
         let platform = json!({"os": "linux", "architecture": api::ARCHITECTURE});
         let entry = json!({"mediaType": manifest::OCI_INDEX, "digest": Digest::of(b"me"), "size": 1, "platform": platform});
         json!({"schemaVersion": 2, "manifests": [entry]}).to_string().into_bytes()

@@ -16,7 +16,7 @@ use crate::registry::RegistryError;
 use crate::registry::http::{Http, Payload, whole};
 use crate::registry::way::Proxies;
 
-/// Answers one request, and tells what it was.
+/// Serves one request and returns its head.
 async fn proxy(listener: &TcpListener, says: &[u8]) -> String {
     let (mut stream, _) = listener.accept().await.unwrap();
     let request = read_head(&mut stream).await;

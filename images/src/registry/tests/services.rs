@@ -1,4 +1,4 @@
-//! Tests against imitations of public registries' habits, and of servers that need settings in `certs.d`.
+//! Tests against mocks of public registries' quirks, and of servers that need settings in `certs.d`.
 
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ use crate::manifest::{Descriptor, Index, LAYERS_MAX, ManifestError, OCI_MANIFEST
 
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-/// What the oldest format says of an image and no configuration has.
+/// Fields of the oldest format's layer metadata that do not belong in an image configuration.
 const OF_LAYERS: [&str; 6] = ["id", "parent", "layer_id", "parent_id", "Size", "throwaway"];
 
 /// An entry of `manifest.json`.
@@ -25,7 +25,7 @@ struct Listed {
     layers: Option<Vec<String>>,
 }
 
-/// The names that `manifest.json` gives, by the digest of the configuration.
+/// The tags in `manifest.json`, by configuration digest.
 pub(super) fn tags(load: &Load<'_>) -> Result<BTreeMap<Digest, Vec<String>>, ArchiveError> {
     let listed: Vec<Listed> = load.parsed("manifest.json")?.unwrap_or_default();
     let tagged = listed.into_iter().filter_map(|image| {
@@ -35,7 +35,7 @@ pub(super) fn tags(load: &Load<'_>) -> Result<BTreeMap<Digest, Vec<String>>, Arc
     Ok(tagged.collect())
 }
 
-/// The index of an archive that has none, its images' manifests made; none if it holds no images.
+/// Generates the index and manifests for an archive without `index.json`. `None` if it is not a Docker archive.
 pub(super) fn index(load: &mut Load<'_>) -> Result<Option<Index>, ArchiveError> {
     let mut manifests = Vec::new();
     if let Some(listed) = load.parsed::<Vec<Listed>>("manifest.json")? {
@@ -62,7 +62,7 @@ fn find(load: &Load<'_>, path: &str) -> Result<Digest, ArchiveError> {
     load.file(path).ok_or_else(|| ArchiveError::MissingFile(path.chars().take(200).collect()))
 }
 
-/// Makes an image's manifest and names it once for each of its tags.
+/// Generates an image's manifest, and returns one descriptor per tag.
 fn manifest(
     load: &mut Load<'_>,
     config: Digest,
@@ -116,7 +116,7 @@ fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), Arch
 }
 
 impl Load<'_> {
-    /// Adds a document that the archive does not have.
+    /// Stages a generated document as if it were in the archive.
     fn add(&mut self, bytes: &[u8]) -> Result<(Digest, u64), ArchiveError> {
         let staged = Staged(self.store.stage());
         std::fs::write(&staged.0, bytes).map_err(ArchiveError::Store)?;
@@ -125,7 +125,7 @@ impl Load<'_> {
         Ok((digest, size))
     }
 
-    /// How the media type of a layer ends.
+    /// The compression suffix of a layer's media type.
     fn packing(&self, digest: &Digest) -> Result<&'static str, ArchiveError> {
         use std::io::Read;
         let Some((staged, _)) = self.staged.get(digest) else { return Ok("") };

@@ -56,7 +56,7 @@ fn config(layers: &[&[u8]]) -> Value {
     json!({"architecture": "amd64", "os": "linux", "config": {"Cmd": ["/a"]}, "rootfs": {"type": "layers", "diff_ids": diff_ids}})
 }
 
-/// Two images, of which the second has the first one's layer as a link; the layers stand before what names them.
+/// Two images. The second shares the first's layer through a link, and the layers precede the manifest.
 fn docker() -> Tar {
     let (base, top) = (layer("base"), layer("top"));
     let (long, longer) = ("1".repeat(64), "2".repeat(64));
@@ -75,7 +75,7 @@ fn docker() -> Tar {
         .json("repositories", &json!({"app": {"1": longer}}))
 }
 
-/// A store in a directory that goes with it.
+/// A store in a temporary directory.
 #[derive(Debug)]
 struct Place(ImageStore, #[expect(dead_code, reason = "held")] tempfile::TempDir);
 
@@ -216,7 +216,7 @@ fn what_is_saved_is_loaded_again_with_its_names() {
     let all: Vec<_> = again.iter().map(|image| (image.name.clone(), image.manifest)).collect();
     let [first, second] = names.map(|name| (Some(name), images[2].manifest));
     assert_eq!(all, [first, second, (None, images[0].manifest)]);
-    // As a reader that knows Docker's older form sees it.
+    // Without `index.json`, the archive is read in Docker's older format.
     let mut read = tar::Archive::new(archive.as_slice());
     let files = read.entries().unwrap().map(|entry| {
         let mut entry = entry.unwrap();

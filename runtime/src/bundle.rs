@@ -68,10 +68,10 @@ pub enum BundleError {
 #[derive(Clone, Debug)]
 pub(crate) struct HostFacts {
     pub unified_cgroups: bool,
-    /// Whether cgroups keep an unprivileged container from opening the host's devices.
+    /// Whether cgroups prevent an unprivileged container from opening the host's devices.
     pub filters_devices: bool,
     pub swap_accounting: bool,
-    /// The highest resource limits that the agent can give, by name.
+    /// The highest resource limits that the agent can set, by name.
     pub highest_rlimits: BTreeMap<&'static str, u64>,
     /// A list such as `0-3`; empty if it is unknown.
     pub online_cpus: String,

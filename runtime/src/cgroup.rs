@@ -180,7 +180,7 @@ impl Cgroups {
         self.take(&self.shim(uid), pid)
     }
 
-    /// The same for the guard.
+    /// Moves the guard out of the agent's cgroup, like `take_shim`.
     pub fn take_guard(&self, pid: Pid) -> Result<(), CgroupError> {
         self.take(&self.guard(), pid)
     }
@@ -223,7 +223,7 @@ impl Cgroups {
         self.remove(&self.container(uid, name))
     }
 
-    /// Removes the empty cgroups that a container has created, with which libcontainer cannot delete it.
+    /// Removes the empty nested cgroups that a container has created, which would make libcontainer's delete fail.
     pub fn remove_nested(&self, uid: &PodUid, name: &ContainerName) {
         for directory in self.directories(&self.container(uid, name)) {
             // `remove_container` handles those that are still in use.
@@ -382,7 +382,7 @@ fn remove_recursively(directory: &Path) -> Result<(), CgroupError> {
     Ok(())
 }
 
-/// The cgroups below a directory that can be read, parents first.
+/// The readable cgroups below a directory, parents first.
 fn descendants(directory: &Path) -> Vec<PathBuf> {
     let children = children(directory).unwrap_or_default().into_iter();
     children.flat_map(|child| [vec![child.clone()], descendants(&child)].concat()).collect()

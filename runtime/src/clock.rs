@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-/// Wall-clock time, nanoseconds since 1970 UTC. For people and for `since`, never for ordering events.
+/// Wall-clock time in nanoseconds since 1970 UTC. Used for display and for `since`, never for ordering events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(i64);
 
@@ -23,7 +23,7 @@ impl Timestamp {
         self.0.div_euclid(1_000_000_000)
     }
 
-    /// Reads the form that `Display` writes; fractions of any length up to nine digits.
+    /// Parses the format that `Display` writes. The fraction may have up to nine digits.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('Z')?;
         let (date, time) = text.split_once('T')?;
@@ -60,7 +60,7 @@ pub fn wall() -> Timestamp {
     Timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// The monotonic clock, for the shim's time limits.
+/// The monotonic clock, for the shim's timeouts.
 #[expect(clippy::disallowed_methods, reason = "this is the crate's clock module")]
 pub fn monotonic() -> Instant {
     Instant::now()

@@ -7,14 +7,14 @@ use serde::de::DeserializeOwned;
 use crate::ids::ContainerName;
 use crate::shim::protocol::{Answer, Call, Create, Message, Refusal, Request};
 
-/// A name, bytes to begin with, and the check: whether the bytes were taken, or what is wrong.
+/// A name, the seed inputs, and a check that returns whether the input was accepted, or the violation found.
 pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
 
 /// All decoders.
 pub const TARGETS: &[Target] =
     &[("shim-request", requests, check::<Request>), ("shim-message", messages, check::<Message>)];
 
-/// Equal after writing and reading, by what is written: not all types compare.
+/// Checks the round trip by comparing the encoded bytes, because not all types implement `PartialEq`.
 fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<bool, String> {
     let Ok(value) = serde_json::from_slice::<T>(bytes) else { return Ok(false) };
     let failed =

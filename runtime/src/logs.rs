@@ -21,27 +21,27 @@ pub use line::{LogLine, LogStream};
 
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 const PIECE: usize = 64 << 10;
-/// Of a container's last words, as in Kubernetes.
+/// The limits on the log tail that is used as a termination message, as in Kubernetes.
 const LAST_LINES: usize = 80;
 const LAST_BYTES: usize = 2 << 10;
-/// Lines in flight to a reader.
+/// The capacity of the channel to a reader, in lines.
 const CHANNEL: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogOptions {
     pub follow: bool,
-    /// Only the last so many lines of what is there at the beginning.
+    /// Return only this many of the existing lines, counted from the end.
     pub tail: Option<usize>,
     pub since: Option<Timestamp>,
-    /// Only lines up to this time. Following ends then.
+    /// Return only lines up to this time. Following also stops then.
     pub until: Option<Timestamp>,
-    /// Begins with the earlier attempts whose logs are kept. A container that has never started has an empty log.
+    /// Include the retained logs of earlier attempts. A container that has never started has an empty log.
     pub all_attempts: bool,
-    /// The attempt before the latest.
+    /// Read the attempt before the latest.
     pub previous: bool,
-    /// Lines as `TIME TEXT` where they are turned into bytes (`LogLine::render`).
+    /// Render lines as `TIME TEXT` (see `LogLine::render`).
     pub timestamps: bool,
-    /// Ends after so many bytes of text.
+    /// Stop after this many bytes of text.
     pub limit_bytes: Option<u64>,
 }
 
@@ -61,7 +61,7 @@ pub enum LogError {
 
 pub type LogReceiver = mpsc::Receiver<LogLine>;
 
-/// Starts reading the logs of these attempts, oldest first. `over` says when nothing more will be written.
+/// Starts reading the logs of these attempts, oldest first. `over` returns true once nothing more will be written.
 pub(crate) fn read(
     mut paths: Vec<PathBuf>,
     options: LogOptions,
@@ -77,7 +77,7 @@ pub(crate) fn read(
     Ok(receiver)
 }
 
-/// The end of a log, as far as its newest file has it.
+/// The tail of a log, taken from its newest file only.
 pub(crate) fn last_words(path: &Path) -> io::Result<String> {
     let mut file = open(path)?;
     let end = file.metadata()?.len();
@@ -95,7 +95,7 @@ fn start(reading: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(reading);
 }
 
-/// The files of one log, oldest first, and the bytes of a line not yet complete.
+/// The files of one log, oldest first, and the bytes of an incomplete line.
 struct Chain {
     path: PathBuf,
     files: VecDeque<File>,
@@ -130,7 +130,7 @@ impl Reading {
     async fn run(mut self, over: impl Fn() -> bool) {
         let mut last = VecDeque::new();
         while let Some(lines) = self.next() {
-            // A long log in which few lines are wanted must not occupy the thread.
+            // Yield, so that skipping most of a long log does not block the thread.
             tokio::task::yield_now().await;
             for line in lines {
                 if self.options.tail.is_none() {
@@ -157,7 +157,7 @@ impl Reading {
 
     async fn follow(&mut self, over: impl Fn() -> bool) {
         loop {
-            // Asked before reading: what was written before the end is read after it.
+            // Check before reading, so that everything written before the exit is still read.
             let is_late = self.options.until.is_some_and(|until| crate::clock::wall() > until);
             let last = over() || self.sender.is_closed() || is_late;
             self.chain.catch_up();
@@ -175,7 +175,7 @@ impl Reading {
         }
     }
 
-    /// False when the reader has gone or has had enough.
+    /// Returns `false` once the receiver is dropped or the byte limit is reached.
     async fn send(&mut self, mut line: LogLine) -> bool {
         if !self.is_wanted(&line) {
             return true;
@@ -205,13 +205,13 @@ impl Chain {
         for number in 0.. {
             let file = match open(&nth(path, number)) {
                 Ok(file) => file,
-                // The newest may not be begun yet, or be between two rotations' renames.
+                // The newest file may not exist yet, or a rotation may be in progress.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && number == 0 => continue,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break,
                 Err(error) => return Err(error),
             };
             let same = |newer: &File| Ok::<_, io::Error>(is_same(&newer.metadata()?, &file.metadata()?));
-            // Rotated since the last step: opened already.
+            // Skip a file that is already open because it was rotated since the previous iteration.
             if !files.front().map(same).transpose()?.unwrap_or(false) {
                 files.push_front(file);
             }
@@ -219,7 +219,7 @@ impl Chain {
         Ok(Self { path: path.to_owned(), files, rest: Vec::new() })
     }
 
-    /// The next complete lines; `None` when the newest file has no more for now.
+    /// The next complete lines, or `None` at the current end of the newest file.
     fn next(&mut self) -> Option<Vec<LogLine>> {
         loop {
             let file = self.files.front_mut()?;
@@ -242,7 +242,7 @@ impl Chain {
         lines
     }
 
-    /// Adds the files that rotation has begun since: those newer than the one being read.
+    /// Adds the files that rotation has created since the newest open one.
     fn catch_up(&mut self) {
         let Some(current) = self.files.back().and_then(|file| file.metadata().ok()) else {
             self.files.extend(open(&self.path));

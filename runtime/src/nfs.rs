@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::node::{mounts, volumes};
 use crate::spec::NfsExport;
 
-/// A server that takes longer to answer counts as down when its pod is removed.
+/// When a pod is removed, a server that takes longer than this to respond is considered down.
 const PROBE: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A process that exits sends several requests, one after the other, and each must be aborted.
@@ -36,7 +36,7 @@ pub(crate) enum Job {
     Mount { export: NfsExport, point: PathBuf, sub_path: Option<(PathBuf, PathBuf)> },
     /// Copies an image's directory into an empty volume.
     Fill { root: PathBuf, target: PathBuf, point: PathBuf },
-    /// Waits for an answer from the server of each mount.
+    /// Waits for a response from the server of each mount.
     Probe { points: Vec<PathBuf> },
     /// Fails the pending requests of the mounts whose servers are down, and unmounts all if `unmount` is set.
     Abort { points: Vec<PathBuf>, unmount: bool },
@@ -86,7 +86,7 @@ fn run(job: Job) -> Result<(), String> {
             })
         }
         Job::Probe { points } => {
-            // An error is an answer too.
+            // An error is a response too.
             points.iter().for_each(|point| _ = statfs(point));
             Ok(())
         }
@@ -124,7 +124,7 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
         };
         if errno != Errno::EPROTONOSUPPORT && reported.is_none() {
             let needs_rpcbind = version == "3" && !export.has("nolock") && !Path::new(RPCBIND).exists();
-            // The next version may get no answer at all.
+            // Report it now, because the attempt with the next version may hang.
             say(&format!("!{}", reported.insert(explain(errno, needs_rpcbind))));
         }
         // A server may offer an export only with version 3.
@@ -145,7 +145,7 @@ fn versions(options: &[String]) -> Vec<&str> {
     }
 }
 
-/// The flag of an option that is not passed as text.
+/// The mount flag for an option, or `None` if the option is passed as text.
 fn flag(option: &str) -> Option<MsFlags> {
     Some(match option {
         "ro" => MsFlags::MS_RDONLY,
@@ -163,7 +163,7 @@ fn flags(options: &[String]) -> MsFlags {
     options.iter().filter_map(|option| flag(option)).chain([MsFlags::MS_NOSUID, MsFlags::MS_NODEV]).collect()
 }
 
-/// `nosharecache` gives the mount requests of its own, so that aborting them affects no other pod.
+/// `nosharecache` gives the mount its own request queue, so that aborting its requests affects no other pod.
 fn data(options: &[String], version: &str, address: IpAddr) -> String {
     let own = options.iter().filter(|option| flag(option).is_none() && !option.starts_with("vers="));
     let own: String = own.flat_map(|option| [",", option]).collect();
@@ -188,13 +188,13 @@ fn explain(errno: Errno, needs_rpcbind: bool) -> String {
 }
 
 fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
-    // They make a forced unmount fail after it has aborted the requests. They also stay open until this process
-    // exits, because releasing the last reference to a mount waits for its server.
+    // These handles make a forced unmount fail after it has aborted the requests. They stay open until this
+    // process exits, because releasing the last reference to a mount waits for its server.
     std::mem::forget(points.iter().filter_map(|point| mounts::handle(point).ok()).collect::<Vec<_>>());
     let (sender, answers) = mpsc::channel();
     for point in points {
         let (point, sender) = (point.clone(), sender.clone());
-        // The timeout of a soft mount is not an answer.
+        // The timeout of a soft mount is not a response.
         spawn(move || {
             if !matches!(statfs(&point), Err(Errno::EIO | Errno::ETIMEDOUT)) {
                 let _ = sender.send(point);

@@ -175,7 +175,7 @@ impl Runtime {
         self.inner.paths.pod(uid).document()
     }
 
-    /// Stops the guard and removes the parent of the pods' cgroups. For a node that is reset, once no pod is left.
+    /// Stops the guard and removes the pods' parent cgroup. Used for a node reset, once no pod is left.
     pub fn remove_cgroup_parent(&self) {
         self.inner.cgroups.remove_parent();
     }

@@ -20,7 +20,7 @@ impl Paths {
         self.data.join("pods")
     }
 
-    /// Inside the pods' directory, which may be a file system of its own, and not a valid UID.
+    /// Inside the pods directory, which may be a separate file system. The name is not a valid UID.
     pub fn deleted_pods(&self) -> PathBuf {
         self.pods().join(".deleted")
     }
@@ -80,7 +80,7 @@ impl PodPaths {
         self.data.join("pod.json")
     }
 
-    /// There once the pod has ended for good and began to give back what it held.
+    /// A marker that exists once the pod has terminated and the release of its resources has begun.
     pub fn released(&self) -> PathBuf {
         self.data.join("released")
     }
@@ -136,15 +136,15 @@ impl PodPaths {
     }
 }
 
-/// The `--root` of the OCI runtime, as the shim knows it.
+/// The `--root` directory that the shim passes to the OCI runtime.
 pub(crate) fn oci_root(run: &Path) -> PathBuf {
     run.join("oci")
 }
 
-/// Beside a container's exit: what it says of its end.
+/// The termination message file, next to the container's exit file.
 pub(crate) const MESSAGE: &str = "message";
 
-/// Leads to the PID namespace that the pod's containers share.
+/// A symlink to the PID namespace that the pod's containers share.
 pub(crate) const SHARED_PID: &str = "pidns";
 
 /// Describes a removed pod, next to its logs.
@@ -160,7 +160,7 @@ pub(crate) struct ContainerPaths {
 }
 
 impl ContainerPaths {
-    /// What an attempt has written, between it and the next.
+    /// The writable layer that is preserved between attempts.
     pub fn kept(&self) -> PathBuf {
         self.data.with_extension("kept")
     }

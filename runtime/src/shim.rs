@@ -33,8 +33,8 @@ use crate::sys;
 
 const ERRORS: &str = "shim.log";
 
-/// Runs `skein shim --dir RUN/pods/UID [--oci-runtime PROGRAM]`. Returns in the caller once the socket
-/// listens; the shim itself goes on as an orphan of its own session.
+/// Runs `skein shim --dir RUN/pods/UID [--oci-runtime PROGRAM]`. The calling process returns once the socket
+/// is listening, and the shim continues as a daemon in its own session.
 pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
     let args: Vec<String> = args.into_iter().collect();
     let done = match args.as_slice() {
@@ -66,7 +66,7 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
     drop(ready);
     let ended = serve(&dir, program, listener, tell_ready);
     if let Err(error) = &ended {
-        // Nobody listens any more; the file is for whoever looks for the cause.
+        // Stderr is detached by now, so write the error to a file for diagnosis.
         let _ = fs::write(dir.join(ERRORS), format!("{error}\n"));
     }
     ended
@@ -74,14 +74,14 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
 
 fn serve(dir: &Path, program: Option<PathBuf>, listener: OwnedFd, tell_ready: OwnedFd) -> io::Result<()> {
     let children = settle()?;
-    // Only now, in the process that stays: the agent knows us by the pid that listened.
+    // Listen only after the fork, because the agent identifies the shim by the PID that called `listen`.
     protocol::listen(&listener)?;
     nix::unistd::write(&tell_ready, &[1])?;
     drop(tell_ready);
     server::Server::new(dir.to_owned(), program, listener, children).run()
 }
 
-/// Leaves the agent's session and becomes the parent of the containers' orphans.
+/// Leaves the agent's session and becomes the subreaper for the containers' processes.
 fn settle() -> io::Result<SignalFd> {
     detach(c"skein-shim", "-998")?;
     prctl::set_child_subreaper(true)?;

@@ -15,45 +15,46 @@ pub use pod::*;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     pub name: ContainerName,
-    /// Counts up with each restart; names the log file.
+    /// Incremented with each restart. It also names the log file.
     pub attempt: u32,
     /// Digest of an image manifest that is in the store with all its blobs.
     pub image: Digest,
-    /// What people call it. Kept for whoever asks later whether the container still has the image that it should.
+    /// The image reference. It is recorded so that the agent can later check whether the container has the
+    /// desired image.
     pub image_name: Option<String>,
     /// Replaces the image's entrypoint *and* its arguments, as Kubernetes' `command` does.
     pub command: Option<Vec<String>>,
     /// Replaces the image's arguments only.
     pub args: Option<Vec<String>>,
-    /// Merged over the image's environment; the last of equal names wins.
+    /// Merged over the image's environment. For duplicate names, the last wins.
     pub env: Vec<(String, String)>,
     pub working_dir: Option<String>,
     pub mounts: Vec<Mount>,
-    /// Where in the container a file lies that becomes the message of its end.
+    /// The path of the termination message file in the container.
     pub message_path: Option<String>,
-    /// Without a message there, the end of its output is the message of a failure.
+    /// If the container fails without writing a termination message, use the tail of its log.
     pub message_from_log: bool,
-    /// Owns emptyDir and file volumes (`fsGroup`).
+    /// The group that owns emptyDir and file volumes (`fsGroup`).
     pub volume_group: Option<u32>,
     pub resources: Resources,
     pub security: Security,
-    /// Signal number for a graceful stop; else the image's, else SIGTERM.
+    /// The signal for a graceful stop. Defaults to the image's, and then to SIGTERM.
     pub stop_signal: Option<i32>,
-    /// Sees the processes of this container of the pod, and may signal them.
+    /// Another container of the pod whose PID namespace is joined, so that its processes can be seen and signalled.
     pub beside: Option<ContainerName>,
-    /// Its standard input stays open for clients who attach.
+    /// Keep standard input open for attaching clients.
     pub stdin: bool,
-    /// Until the first of them has ended.
+    /// Close standard input when the first attached client's input ends.
     pub stdin_once: bool,
-    /// A terminal instead of pipes.
+    /// Use a terminal instead of pipes.
     pub tty: bool,
-    /// The next attempt has the files that this one has written, and the logs of earlier attempts are kept.
+    /// Preserve the writable layer for the next attempt, and keep the logs of earlier attempts.
     pub keeps_files: bool,
     /// `fsync` works in the writable layer. Unmounting it then syncs the whole disk.
     pub syncs_files: bool,
-    /// Its output is not read before somebody attaches.
+    /// Do not read the output until a client attaches.
     pub awaits_viewer: bool,
-    /// Targets of mounts that get what the image has there, if they are empty.
+    /// The targets of mounts that are populated from the image if they are empty.
     pub filled: Vec<String>,
     /// Options of tmpfs mounts, by their targets.
     pub tmpfs: BTreeMap<String, TmpfsOptions>,
@@ -82,7 +83,7 @@ pub struct Rlimit {
     pub hard: u64,
 }
 
-/// How a tmpfs differs from one that is open to everyone.
+/// Overrides for a tmpfs, which is world-writable by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TmpfsOptions {
     pub mode: Option<u32>,
@@ -138,15 +139,15 @@ pub struct Mount {
     pub propagation: Propagation,
 }
 
-/// Which later mounts below a volume are seen on the other side.
+/// The direction in which later mounts below a volume propagate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Propagation {
-    /// None (`rprivate`).
+    /// No propagation (`rprivate`).
     Private,
-    /// The host's, if the source is on a shared mount (`rslave`).
+    /// From the host to the container, if the source is on a shared mount (`rslave`).
     #[default]
     HostToContainer,
-    /// Those of both sides (`rshared`). It needs a privileged container and a source on a shared mount.
+    /// In both directions (`rshared`). It needs a privileged container and a source on a shared mount.
     Bidirectional,
 }
 
@@ -166,7 +167,7 @@ pub enum MountSource {
     Files {
         name: VolumeName,
         files: BTreeMap<String, VolumeFile>,
-        /// They touch no disk.
+        /// Keep the files on tmpfs, so that they are never written to disk.
         memory: bool,
     },
     /// Mounted once for the pod's containers under its name, until the pod is released.
@@ -216,7 +217,8 @@ pub struct VolumeFile {
     pub mode: u32,
 }
 
-/// What must be, or is made, at a host path. The names are Kubernetes' `hostPath.type`; `Any` makes a directory where nothing is.
+/// The required type of a host path, as in Kubernetes' `hostPath.type`. `Any` creates a directory if the path
+/// is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostPathKind {
     Any,
@@ -224,13 +226,13 @@ pub enum HostPathKind {
     DirectoryOrCreate,
     File,
     FileOrCreate,
-    /// A socket or device: it must be there, and is no directory.
+    /// A socket or device. It must exist and must not be a directory.
     Special,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
-    /// Relative weight, 1024 is one CPU's (cgroup v1 `cpu.shares`).
+    /// The relative CPU weight, where 1024 is one CPU (cgroup v1 `cpu.shares`).
     pub cpu_shares: Option<u64>,
     /// Hard limit in thousandths of a CPU.
     pub cpu_quota_millis: Option<u64>,
@@ -240,20 +242,20 @@ pub struct Resources {
     pub memory_reservation_bytes: Option<u64>,
     /// The CPUs that it may run on, as a list such as `0-2,5`.
     pub cpuset: Option<String>,
-    /// Clamped to what this process may give.
+    /// Clamped to the highest limits that the agent can set.
     pub rlimits: Vec<Rlimit>,
     pub pids_limit: Option<u64>,
-    /// Clamped to what this process may give.
+    /// Clamped to the range that the agent can set.
     pub oom_score_adj: Option<i32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Security {
-    /// `uid`, `name`, `uid:gid` or `name:group`, names from the image's own files; else the image's user.
+    /// `uid`, `name`, `uid:gid` or `name:group`. Names are resolved in the image. Defaults to the image's user.
     pub user: Option<String>,
     pub group: Option<u32>,
     pub supplementary_groups: Vec<u32>,
-    /// Further groups, by name in the image or by ID. An exec process keeps them even as another user.
+    /// Additional groups, by name in the image or by ID. An exec process keeps them even as another user.
     pub added_groups: Vec<String>,
     /// MKNOD is a default capability, if the host can keep the container from opening other devices.
     pub may_create_devices: bool,
@@ -264,7 +266,7 @@ pub struct Security {
     pub drop_capabilities: Vec<String>,
     pub read_only_root: bool,
     pub no_new_privileges: bool,
-    /// Refused as user 0.
+    /// Refuse to run as UID 0.
     pub non_root: bool,
     /// No seccomp filter (Kubernetes' `Unconfined`).
     pub seccomp_unconfined: bool,
@@ -289,7 +291,7 @@ impl Default for Security {
     }
 }
 
-/// A further process in a running container; environment and directory default to the container's.
+/// An additional process in a running container. The environment and directory default to the container's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecSpec {
     pub args: Vec<String>,
@@ -298,6 +300,6 @@ pub struct ExecSpec {
     /// `USER[:GROUP]`, in place of the container's.
     pub user: Option<String>,
     pub stdin: bool,
-    /// A terminal instead of pipes.
+    /// Use a terminal instead of pipes.
     pub tty: bool,
 }

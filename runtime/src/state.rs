@@ -10,9 +10,9 @@ use images::Digest;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodState {
     pub spec: PodSpec,
-    /// Whether its shim lives. Without one nothing can be started: call `create_pod` again.
+    /// Whether its shim is running. If not, call `create_pod` again before starting a container.
     pub sandboxed: bool,
-    /// Whether it has ended for good and gave back all but its logs and exits.
+    /// Whether it has terminated and released everything except its logs and exit statuses.
     pub released: bool,
     /// The latest attempt of each container.
     pub containers: Vec<ContainerState>,
@@ -23,14 +23,14 @@ pub struct ContainerState {
     pub name: ContainerName,
     pub attempt: u32,
     pub image: Digest,
-    /// As `ContainerSpec::image_name`; nothing for one that an older agent has started.
+    /// See `ContainerSpec::image_name`. `None` for a container that an older agent started.
     pub image_name: Option<String>,
     pub status: ContainerStatus,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContainerStatus {
-    /// Begun and not yet started, or given up in the middle by an agent that died: remove it.
+    /// Being created, or left half-created by an agent that died. In the latter case, the caller should remove it.
     Creating,
     Running(Started),
     Exited(Exit),
@@ -42,15 +42,15 @@ pub struct Started {
     pub started_at: Timestamp,
 }
 
-/// How a container ended.
+/// A container's exit status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
-    /// The exit code; 128 + signal when a signal ended it.
+    /// The exit code, which is 128 + signal if a signal killed it.
     pub code: i32,
     pub signal: Option<i32>,
     pub oom_killed: bool,
     pub reason: ExitReason,
-    /// What a user should read; empty when the code says it all.
+    /// The termination message for the user. It may be empty.
     pub message: String,
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,
@@ -63,14 +63,14 @@ pub enum ExitReason {
     OomKilled,
     /// The command could not be run: 127 not found, 126 not executable, 128 any other cause.
     CannotRun,
-    /// Its shim was killed (or the host went down), and the container with it.
+    /// The container died because its shim was killed or the host went down.
     ShimLost,
     /// It was created, and has not been started.
     NotStarted,
 }
 
 impl ExitReason {
-    /// The word Kubernetes users know.
+    /// The reason as Kubernetes spells it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Completed => "Completed",
@@ -91,7 +91,7 @@ impl Exit {
         started_at: Option<Timestamp>,
         finished_at: Timestamp,
     ) -> Self {
-        // A kill inside the container that the main process survived is not the container's end.
+        // An OOM kill that the main process survived is not the reason for the exit.
         let oom_killed = oom_seen && code == 137;
         let reason = match code {
             _ if oom_killed => ExitReason::OomKilled,
@@ -115,7 +115,7 @@ impl Exit {
     }
 }
 
-/// What happened by itself. Results of the agent's own calls are their return values.
+/// An asynchronous event. The results of the agent's own calls are returned directly instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     ContainerExited {
@@ -124,7 +124,8 @@ pub enum Event {
         attempt: u32,
         exit: Exit,
     },
-    /// The pod's processes are dead, its containers' exits were reported before this.
+    /// The pod's shim has died and all its processes are dead. The containers' exits are reported before this
+    /// event.
     ShimLost {
         uid: PodUid,
     },

@@ -13,7 +13,7 @@ use nix::mount::MsFlags;
 use nix::unistd::{ForkResult, Pid};
 use tokio::io::unix::AsyncFd;
 
-/// A handle to the process that has this pid now; readable when it ends.
+/// Opens a pidfd for the process that currently has this PID. It becomes readable when the process exits.
 pub fn pidfd_open(pid: Pid) -> io::Result<OwnedFd> {
     // SAFETY: the call takes two integers and touches no memory of ours.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
@@ -25,7 +25,7 @@ pub fn pidfd_open(pid: Pid) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Forks a *single-threaded* process; refuses in any other.
+/// Forks this process. Fails unless it is *single-threaded*.
 pub fn fork_single_threaded() -> io::Result<Option<Pid>> {
     if std::fs::read_dir("/proc/self/task")?.count() != 1 {
         return Err(io::Error::other("refusing to fork a process with threads"));
@@ -82,7 +82,7 @@ pub fn ignore_signal(which: nix::sys::signal::Signal) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives this process what it would have inherited from a parent that neither ignores nor blocks a signal.
+/// Resets all signals to their default disposition and unblocks them.
 pub fn reset_signals() -> io::Result<()> {
     use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
     for which in Signal::iterator().filter(|which| !matches!(which, Signal::SIGKILL | Signal::SIGSTOP)) {
@@ -92,13 +92,13 @@ pub fn reset_signals() -> io::Result<()> {
     Ok(SigSet::empty().thread_set_mask()?)
 }
 
-/// Takes a descriptor that `recvmsg` has just made for us.
+/// Takes ownership of a descriptor that `recvmsg` or `accept4` has just returned.
 pub fn adopt_fd(fd: std::os::fd::RawFd) -> OwnedFd {
-    // SAFETY: called once per descriptor of an SCM_RIGHTS message, which belongs to the receiver alone.
+    // SAFETY: called once for each descriptor from an SCM_RIGHTS message or `accept4`, which nothing else owns.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// Any signal number, real-time ones included, to one process.
+/// Sends a signal to a single process. Real-time signals are supported.
 pub fn send_signal(pid: Pid, signal: i32) -> io::Result<()> {
     if pid.as_raw() <= 1 {
         return Err(io::Error::other("refusing to signal a group or init"));
@@ -213,15 +213,15 @@ pub fn attach_device_program(program: &OwnedFd, cgroup: impl AsFd) -> io::Result
 
 /// Returns the free pages of the heap to the kernel. On its own, glibc returns only those at the heap's end.
 pub fn trim_heap() {
-    // SAFETY: the allocator's own call; it gives back only what is not allocated.
+    // SAFETY: this is glibc's own allocator call, and it releases only unallocated memory.
     unsafe { libc::malloc_trim(0) };
 }
 
-/// Gives unused heap back, and forgets the pages of the program and its libraries that are only read: they come again
-/// from the file at their next use.
+/// Returns unused heap to the kernel, and drops the read-only pages of the program and its libraries. They
+/// are reloaded from the file on their next use.
 pub fn give_memory_back() {
     trim_heap();
-    // SAFETY: the callback has the type that is asked for, and keeps nothing it is handed.
+    // SAFETY: the callback has the required signature, and retains none of its arguments.
     unsafe { libc::dl_iterate_phdr(Some(forget_read_only), std::ptr::null_mut()) };
 }
 
@@ -230,7 +230,7 @@ unsafe extern "C" fn forget_read_only(
     _size: libc::size_t,
     _data: *mut libc::c_void,
 ) -> libc::c_int {
-    // SAFETY: dl_iterate_phdr hands a valid object, with that many headers, for the time of this call.
+    // SAFETY: `dl_iterate_phdr` passes an object with `dlpi_phnum` headers, valid for the duration of this call.
     let (base, headers) = unsafe {
         let object = &*object;
         (object.dlpi_addr, std::slice::from_raw_parts(object.dlpi_phdr, usize::from(object.dlpi_phnum)))
@@ -245,8 +245,8 @@ unsafe extern "C" fn forget_read_only(
         let (Ok(start), Ok(length)) = (usize::try_from(start), usize::try_from(end - start)) else {
             continue;
         };
-        // SAFETY: the segment is mapped privately from a file and never writable, so no page of it can differ from the
-        // file (relocated ones lie in writable segments); what is dropped is read again, the same, when it is touched.
+        // SAFETY: the segment is a private, never writable file mapping, so no page can differ from the file
+        // (relocated pages are in writable segments). Dropped pages are reloaded unchanged on access.
         unsafe { libc::madvise(std::ptr::with_exposed_provenance_mut(start), length, libc::MADV_DONTNEED) };
     }
     0

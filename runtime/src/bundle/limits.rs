@@ -33,7 +33,7 @@ const RLIMITS: [(&str, Resource, PosixRlimitType); 15] = [
     ("stack", Resource::RLIMIT_STACK, PosixRlimitType::RlimitStack),
 ];
 
-/// The highest limits that this process can give, by name. `may_raise` is whether it has `CAP_SYS_RESOURCE`.
+/// The highest limits that this process can set, by name. `may_raise` is whether it has `CAP_SYS_RESOURCE`.
 pub(crate) fn highest_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
     let open_files =
         std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());

@@ -148,7 +148,8 @@ fn binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError>
     Ok(valid)
 }
 
-/// On a host that cannot filter devices, `nodev` is all that keeps an unprivileged container from its disks.
+/// On a host that cannot filter devices, only `nodev` keeps an unprivileged container from opening the host's
+/// disks.
 fn allows_devices(input: &BundleInput, bind: &BindMount) -> bool {
     bind.origin == Origin::HostPath && (input.spec.security.privileged || input.host.filters_devices)
 }

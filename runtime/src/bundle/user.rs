@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::spec::Security;
 use images::read_in_root;
 
-/// Honest user databases are kilobytes (CVE-2026-47262: unbounded parsing of an image's files).
+/// Real user databases are a few kilobytes (CVE-2026-47262: unbounded parsing of an image's files).
 const DATABASE_MAX: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +72,7 @@ fn database(root: &OwnedFd, file: &'static str) -> Result<String, UserError> {
     Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
 }
 
-/// By name first, as Docker does: a user may be called `1000`.
+/// Matches by name first, as Docker does, because a user may be named `1000`.
 fn find_user(passwd: &str, wanted: &str) -> Option<PasswdEntry> {
     let entries = || passwd.lines().filter_map(parse_passwd);
     let by_number = || wanted.parse().ok().and_then(|uid: u32| entries().find(|entry| entry.uid == uid));

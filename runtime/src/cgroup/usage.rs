@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{Cgroups, below};
 use crate::ids::{ContainerName, PodUid};
 
-/// More is no limit: what the first version of cgroups says where there is none.
+/// Values from here up mean "unlimited", which cgroup v1 reports as a huge number.
 const NO_LIMIT: u64 = 1 << 60;
-/// Clock ticks a second in /proc on Linux.
+/// Clock ticks per second in /proc on Linux.
 const TICKS: u64 = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Usage {
     pub processes: Vec<Process>,
 }
 
-/// As the host sees it.
+/// A container's process, with IDs as the host sees them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     pub pid: i32,
@@ -32,7 +32,7 @@ pub struct Process {
     pub command: String,
 }
 
-/// What a container's cgroup has counted. What cannot be read is zero, because the container may end at any time.
+/// A container's cgroup counters. Unreadable values are zero, because the container may exit at any time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counters {
@@ -90,7 +90,7 @@ impl Cgroups {
     }
 }
 
-/// Zero also for `max`.
+/// Returns zero for anything that is not a number, including `max`.
 fn number(text: &str) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
@@ -105,12 +105,12 @@ fn process(pid: i32) -> Option<Process> {
     let (parent, cpu_seconds, name) = parse_stat(&fs::read_to_string(folder.join("stat")).ok()?)?;
     let words = fs::read(folder.join("cmdline")).ok()?;
     let words = String::from_utf8_lossy(&words).trim_end_matches('\0').replace('\0', " ");
-    // A process of the kernel, or one that has ended, has no words.
+    // Kernel threads and zombies have an empty command line.
     let command = if words.is_empty() { format!("[{name}]") } else { words };
     Some(Process { pid, parent, uid: fs::metadata(&folder).ok()?.uid(), cpu_seconds, command })
 }
 
-/// Parent, seconds of processor time and name. The name may hold anything, brackets too.
+/// Returns the parent PID, CPU seconds and name. The name may contain any character, including parentheses.
 fn parse_stat(text: &str) -> Option<(i32, u64, String)> {
     let (before, after) = text.rsplit_once(')')?;
     let name = before.split_once('(')?.1;

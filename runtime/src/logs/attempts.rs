@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use images::files;
 
-/// The most log files of earlier attempts that a container keeps.
+/// The maximum number of log files that a container keeps from earlier attempts.
 const FILES_MAX: usize = 1000;
 
 /// The files with their attempts, newest first.

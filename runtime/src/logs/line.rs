@@ -12,7 +12,7 @@ pub enum LogStream {
 pub struct LogLine {
     pub time: Timestamp,
     pub stream: LogStream,
-    /// More of the same line follows: no newline after it.
+    /// Whether the line continues in the next record, so that no newline follows.
     pub partial: bool,
     pub text: Vec<u8>,
 }
@@ -30,7 +30,8 @@ impl LogLine {
         Some(Self { time, stream, partial, text: fields.next()?.to_vec() })
     }
 
-    /// The bytes that `logs` shows: the text, a newline unless the line goes on, the time if wished.
+    /// The bytes that `logs` prints: the timestamp if requested, the text, and a newline unless the line is
+    /// partial.
     pub fn render(&self, timestamps: bool) -> Vec<u8> {
         let mut bytes = Vec::new();
         if timestamps {

@@ -16,7 +16,7 @@ use crate::ids::{ContainerName, PodUid};
 use crate::shim::protocol::{Call, Refusal};
 use crate::state::ContainerStatus;
 
-/// Drop `stdin` when the client sends no more.
+/// An attached client's streams. Drop `stdin` when the client's input ends.
 pub struct Attached {
     pub stdin: Option<Input>,
     pub stdout: pipe::Receiver,
@@ -25,14 +25,14 @@ pub struct Attached {
     pub end: AttachedEnd,
 }
 
-/// Leads to a container's standard input, which ends with it if the container's spec says so.
+/// Writes to a container's standard input. Dropping it closes that input if the spec sets `stdin_once`.
 pub struct Input {
     pub pipe: pipe::Sender,
     shim: Arc<Shim>,
     name: ContainerName,
 }
 
-/// The end of the container's attempt.
+/// Waits for the container's attempt to exit.
 pub struct AttachedEnd {
     pod: Arc<Pod>,
     name: ContainerName,
@@ -48,7 +48,7 @@ impl Runtime {
     ) -> Result<Attached, ExecError> {
         let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
-        // Of one that has ended the shim may hold what nobody has seen.
+        // An exited container is allowed, because the shim may still hold its unread output.
         if matches!(state.status, ContainerStatus::Creating) {
             return Err(ExecError::NotRunning);
         }
@@ -98,7 +98,7 @@ impl Drop for Input {
     }
 }
 
-/// Whoever writes is not to wait for whoever reads.
+/// The shim's end is non-blocking, so that a slow reader cannot block the shim.
 fn open_pipe() -> Result<(pipe::Receiver, OwnedFd), ExecError> {
     let (ours, theirs) = nix::unistd::pipe2(OFlag::O_CLOEXEC).map_err(std::io::Error::from)?;
     fcntl(&theirs, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(std::io::Error::from)?;

@@ -12,11 +12,11 @@ use super::{Runtime, blocking};
 use crate::ids::{ContainerName, PodUid};
 use crate::state::Exit;
 
-/// What every container has mounted.
+/// The paths that are mounted in every container.
 const MOUNTED: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 
 impl Runtime {
-    /// Gives `read` the container's image and what it has changed of it, on a thread that may block.
+    /// Calls `read` with the container's image and its file changes, on a blocking thread.
     pub async fn changes<T: Send + 'static>(
         &self,
         uid: &PodUid,
@@ -51,12 +51,12 @@ impl Runtime {
         .await
     }
 
-    /// How a container ends; none where it is gone.
+    /// Waits for a container to exit. Returns `None` if it has been removed.
     pub async fn wait(&self, uid: &PodUid, name: &ContainerName) -> Option<Exit> {
         self.inner.find(uid)?.end_of(name).await
     }
 
-    /// A path in memory that goes with the pod.
+    /// A path on tmpfs that is deleted with the pod.
     pub fn run_file(&self, uid: &PodUid, number: usize) -> PathBuf {
         self.inner.paths.pod(uid).run.join(format!("file-{number}"))
     }

@@ -22,7 +22,7 @@ use crate::shim::protocol::{self, Answer, Call, MESSAGE_MAX, Message, Refusal, R
 use crate::state::Exit;
 use crate::sys;
 
-/// What a shim gets beyond the time limit of the runtime call it makes.
+/// Added to the OCI runtime call's timeout to get the timeout for the shim's response.
 const ANSWER_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +46,7 @@ pub(crate) struct Shim {
     reader: AbortHandle,
 }
 
-/// An answer with the descriptors that came with it.
+/// A response and the file descriptors that came with it.
 type Told = (Answer, Vec<OwnedFd>);
 
 #[derive(Default)]
@@ -55,20 +55,20 @@ struct Waiting {
     sessions: Mutex<BTreeMap<u64, oneshot::Sender<i32>>>,
 }
 
-/// What the reader passes on.
+/// An event from the reader task.
 pub(super) enum News {
     Exited {
         name: ContainerName,
         attempt: u32,
         exit: Exit,
     },
-    /// The connection broke but the process lives: connect again.
+    /// The connection broke but the shim is still running, so the agent should reconnect.
     Disconnected,
     Died,
 }
 
 impl Shim {
-    /// Connects to the shim that listens in `dir`. `hear` is called for each piece of news.
+    /// Connects to the shim that listens in `dir`. `hear` is called for each event.
     pub(super) fn connect(dir: &Path, hear: impl Fn(News) + Send + 'static) -> io::Result<Self> {
         let socket = protocol::dial(dir, SHIM_SOCKET)?;
         let pid = Pid::from_raw(getsockopt(&socket, PeerCredentials)?.pid());
@@ -100,7 +100,7 @@ impl Shim {
         Ok(answer.map_err(|_| ShimError::Gone)??)
     }
 
-    /// The exit code of an exec'd process; register before asking for it.
+    /// Allocates an exec session ID and a receiver for its exit code. Call it before sending the exec request.
     pub fn session(&self) -> (u64, oneshot::Receiver<i32>) {
         let (sender, receiver) = oneshot::channel();
         let session = self.next.fetch_add(1, Ordering::Relaxed);
@@ -112,23 +112,23 @@ impl Shim {
         lock(&self.waiting.sessions).remove(&session);
     }
 
-    /// One message without waiting for room or an answer, for use in destructors.
+    /// Sends a request without blocking or waiting for the response, for use in destructors.
     pub fn send_now(&self, call: Call) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let _ = protocol::send(self.socket.get_ref(), &Request { id, call }, &[]);
     }
 
-    /// Kills the shim itself, if it has not ended, and waits for that.
+    /// Kills the shim if it is still running, and waits for it to exit.
     pub async fn kill(&self) {
         if tokio::time::timeout(Duration::ZERO, self.ended()).await.is_err() {
-            // Not ended, so the pid is still its own.
+            // It has not exited, so its PID cannot have been reused.
             let _ = nix::sys::signal::kill(self.pid, nix::sys::signal::Signal::SIGKILL);
             self.ended().await;
         }
     }
 
     pub async fn ended(&self) {
-        // An error means that the runtime shuts down: nobody waits any more.
+        // An error means that the tokio runtime is shutting down.
         let _ = self.pidfd.readable().await;
     }
 
@@ -168,7 +168,7 @@ async fn read(
         match message {
             Message::Reply { id, answer } => {
                 if let Some(sender) = lock(&waiting.answers).remove(&id) {
-                    // The asker may have given up.
+                    // The caller may have timed out or been cancelled.
                     let _ = sender.send(answer.map(|answer| (answer, fds)));
                 }
             }
@@ -180,7 +180,7 @@ async fn read(
             Message::Exited { name, attempt, exit } => hear(News::Exited { name, attempt, exit }),
         }
     }
-    // Dropping the senders tells everyone who waits.
+    // Dropping the senders wakes all waiting callers.
     lock(&waiting.answers).clear();
     lock(&waiting.sessions).clear();
     let dying = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
@@ -194,7 +194,7 @@ async fn next(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, 
         match guard.try_io(|socket| protocol::receive::<Message>(socket.get_ref(), buffer)) {
             Err(_) => {}
             Ok(Ok(received)) => return received,
-            // A message we cannot read is from a newer shim than us: leave it.
+            // Ignore unknown messages, which come from a newer shim.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {}
             Ok(Err(_)) => return None,
         }

@@ -35,7 +35,7 @@ pub enum StartError {
     Running,
     #[error(transparent)]
     Prepare(#[from] PrepareError),
-    /// Recorded as the attempt's exit; `pods()` shows it.
+    /// The failure is recorded as the attempt's exit, which `pods()` reports.
     #[error("{}", .0.message)]
     CannotRun(Box<Exit>),
     #[error(transparent)]
@@ -59,7 +59,7 @@ pub enum StopError {
 }
 
 impl Runtime {
-    /// Starts one attempt. An earlier one that has ended is removed first, but for its log.
+    /// Starts an attempt. An earlier, exited attempt is removed first, except for its log.
     pub async fn start_container(&self, uid: &PodUid, spec: ContainerSpec) -> Result<Started, StartError> {
         let pod = self.inner.find(uid).ok_or(StartError::UnknownPod)?;
         let _changing = pod.changing.lock().await;
@@ -100,13 +100,13 @@ impl Runtime {
         blocking(move || inner.cgroups.counters(&uid, &name)).await
     }
 
-    /// What a container uses by now.
+    /// A container's current resource usage.
     pub async fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
         let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
         blocking(move || inner.cgroups.usage(&uid, &name)).await
     }
 
-    /// Sets what a pod and its containers weigh that run already (as `Resources::cpu_shares`).
+    /// Sets the CPU weights of a running pod and its containers, in the unit of `Resources::cpu_shares`.
     pub async fn weigh(
         &self,
         uid: &PodUid,
@@ -134,7 +134,8 @@ impl Runtime {
         }
     }
 
-    /// The stop signal, then SIGKILL after `grace`. Returns the container's end; at once if it has ended.
+    /// Sends the stop signal, then SIGKILL after `grace`. Returns the exit status, immediately if it has
+    /// already exited.
     pub async fn stop_container(
         &self,
         uid: &PodUid,
@@ -146,7 +147,7 @@ impl Runtime {
         pod.end_of(name).await.ok_or(StopError::Unknown)
     }
 
-    /// The stop signal to all, one `grace` for all, then SIGKILL to those that are left.
+    /// Sends each container its stop signal, then SIGKILL to those still running after a shared `grace` period.
     pub async fn stop_containers(
         &self,
         uid: &PodUid,
@@ -171,7 +172,7 @@ impl Runtime {
             }
             left = running(&pod, names)?;
         }
-        // First processes that the kernel cannot end: take the rest of their cgroups, and wait once more.
+        // Some main processes survived SIGKILL. Kill everything else in their cgroups, and wait once more.
         for (name, _) in &left {
             let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
             blocking(move || inner.cgroups.kill_container(&uid, &name)).await.map_err(PrepareError::from)?;
@@ -179,7 +180,7 @@ impl Runtime {
         tokio::time::timeout(KILL_WAIT, ends(&pod, &left)).await.map_err(|_| StopError::Unkillable)
     }
 
-    /// Kills it if it runs, and removes all but its logs and the files that it keeps between attempts. Idempotent.
+    /// Kills the container if it is running and removes it, except for its logs and kept files. Idempotent.
     pub async fn remove_container(&self, uid: &PodUid, name: &ContainerName) -> Result<(), StopError> {
         let Some(pod) = self.inner.find(uid) else { return Ok(()) };
         match self.stop_container(uid, name, Duration::ZERO).await {
@@ -195,7 +196,7 @@ impl Runtime {
     }
 }
 
-/// Those of `names` that have not ended, with their stop signals.
+/// The containers in `names` that have not exited, with their stop signals.
 fn running(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32)>, StopError> {
     let mut found = Vec::new();
     for name in names {
@@ -282,7 +283,7 @@ async fn run(
     }
 }
 
-/// Cleans up behind a failed start. A command that cannot be run is an end like any other.
+/// Cleans up after a failed start. A command that cannot be run is recorded as a normal exit.
 async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error: StartError) -> StartError {
     let exit = match &error {
         StartError::Shim(ShimError::Refused(Refusal::Runtime { code, message })) => {
@@ -305,7 +306,8 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
     StartError::CannotRun(Box::new(exit))
 }
 
-/// Our own runtime says it by its exit code, crun and runc only in words.
+/// Maps a runtime failure to 127, 126 or 128. The built-in runtime reports the cause in its exit code, but
+/// crun and runc only in the message.
 pub(super) fn run_code(code: i32, message: &str) -> i32 {
     let says = |words: &[&str]| words.iter().any(|word| message.contains(word));
     if code == i32::from(oci::NOT_FOUND)
@@ -319,8 +321,8 @@ pub(super) fn run_code(code: i32, message: &str) -> i32 {
     }
 }
 
-/// Removes an attempt that does not run: from its shim, then from disk, mount table and cgroups.
-/// What it has written is kept aside for the next one if `keeps_files`.
+/// Removes a stopped attempt from the shim, then its files, mounts and cgroups. With `keeps_files`, the files
+/// that it wrote are preserved for the next attempt.
 async fn discard(
     inner: &Arc<Inner>,
     pod: &Arc<Pod>,

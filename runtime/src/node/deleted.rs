@@ -43,7 +43,7 @@ pub struct DeletedPod {
     pub name: String,
     pub removed_at: Timestamp,
     pub bytes: u64,
-    /// With their last attempts, in the order in which those started.
+    /// The containers and their last attempts, in start order.
     pub containers: Vec<(ContainerName, u32)>,
 }
 
@@ -75,7 +75,7 @@ impl Index {
     }
 }
 
-/// Takes out the pods that are unwanted or exceed the limits. Newer pods have priority.
+/// Removes and returns the pods that are unwanted or exceed the limits. Newer pods have priority.
 fn take_excess(
     pods: &mut Vec<DeletedPod>,
     limits: LogRetention,
@@ -126,7 +126,7 @@ impl Runtime {
     }
 }
 
-/// Keeps the logs of a pod whose shim has ended. Blocks.
+/// Keeps the logs of a pod whose shim has exited. Blocks.
 pub(super) fn keep(inner: &Inner, state: PodState) {
     let (limits, uid) = (inner.config.log_retention, state.spec.uid.clone());
     if limits.age.is_zero() {
@@ -193,7 +193,7 @@ fn erase(paths: &Paths, pods: &[DeletedPod]) {
     pods.iter().for_each(|pod| remove(&paths.deleted_pod(&pod.uid)));
 }
 
-/// What cannot be removed now is found again at the next start.
+/// A failed removal is retried at the next start.
 fn remove(directory: &Path) {
     if let Err(error) = files::remove_tree(directory) {
         tracing::warn!(path = %directory.display(), %error, "cannot erase the logs of a deleted pod");
@@ -204,7 +204,7 @@ fn remove(directory: &Path) {
 mod tests {
     use super::*;
 
-    /// The pods that stay of these, each with its age in seconds and its size.
+    /// The names of the pods that are retained. Each input is a name, an age in seconds and a size.
     fn kept(pods: &[(&str, i64, u64)]) -> Vec<String> {
         let pod = |(name, age, bytes): &(&str, i64, u64)| DeletedPod {
             uid: PodUid::new(*name).unwrap(),

@@ -10,7 +10,7 @@ use super::PrepareError;
 use crate::bundle::GrantedDevice;
 use crate::spec::Device;
 
-/// Names in /dev that a container has its own of.
+/// Entries in /dev that each container has its own instance of.
 const OWN: [&str; 5] = ["console", "ptmx", "pts", "shm", "mqueue"];
 
 pub(super) fn of_host() -> Vec<LinuxDevice> {

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::{Runtime, blocking, namespaces};
 use crate::ids::PodUid;
 
-/// On loopback a listener answers at once.
+/// The connect timeout. A listener on loopback accepts immediately.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 impl Runtime {
@@ -25,7 +25,7 @@ impl Runtime {
     }
 }
 
-/// Some programs listen on one of the two only.
+/// Tries IPv4 and then IPv6, because some programs listen on only one of them.
 fn connect(port: u16) -> io::Result<std::net::TcpStream> {
     let [v4, v6] =
         [SocketAddr::from((Ipv4Addr::LOCALHOST, port)), SocketAddr::from((Ipv6Addr::LOCALHOST, port))];

@@ -110,7 +110,7 @@ impl Inner {
                 return Err(ExecError::NotRunning);
             }
             Err(ShimError::Refused(Refusal::Runtime { code, message })) => {
-                // libcontainer does not say which of its calls has failed.
+                // libcontainer does not report which call failed, so check the working directory here.
                 let root = format!("/proc/{}/root", started.pid);
                 let failure = blocking(move || working_dir_failure(&root, &cwd?)).await;
                 let (code, message) = failure.map_or((run_code(code, &message), message), |why| (126, why));
@@ -136,7 +136,7 @@ fn working_dir_failure(root: &str, directory: &str) -> Option<String> {
 }
 
 impl ExecSession {
-    /// The exit code, 128 + signal when a signal ended it.
+    /// Waits for the exit code, which is 128 + signal if a signal killed the process.
     pub async fn wait(&mut self) -> Result<i32, ExecError> {
         self.end.wait().await
     }
@@ -147,7 +147,7 @@ impl ExecSession {
 }
 
 impl ExecEnd {
-    /// The exit code, 128 + signal when a signal ended it. Cancel-safe.
+    /// Waits for the exit code, which is 128 + signal if a signal killed the process. Cancel-safe.
     pub async fn wait(&mut self) -> Result<i32, ExecError> {
         let code = self.code.as_mut().ok_or(ShimError::Gone)?.await;
         self.code = None;

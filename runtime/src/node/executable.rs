@@ -36,7 +36,7 @@ fn seal(file: &File, seals: SealFlag) -> io::Result<()> {
     Ok(fcntl(file, FcntlArg::F_ADD_SEALS(seals)).map(drop)?)
 }
 
-/// Valid in this process and, until it executes, in a child of it.
+/// The executable's path. It is valid in this process, and in a child until that calls exec.
 pub(super) fn path(executable: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", executable.as_raw_fd()))
 }

@@ -261,7 +261,7 @@ impl FileSystem {
         self.user
     }
 
-    /// A relative path starts at the working directory, unless its first name exists only in the root.
+    /// A relative path starts at the working directory, unless its first component exists only in the root.
     fn absolute(&self, path: &str) -> PathBuf {
         let has_first = |directory: &Path| {
             let first = Path::new(path).iter().next().unwrap_or_default();
@@ -278,7 +278,7 @@ impl FileSystem {
         open_in_root(&self.root, &self.absolute(path), OFlag::O_PATH | last)
     }
 
-    /// A file's metadata and, for a symlink, the path that it finally leads to, which need not exist.
+    /// A file's metadata and, for a symlink, its final target, which need not exist.
     pub fn stat(&self, path: &str) -> io::Result<(fs::Metadata, Option<PathBuf>)> {
         let stat = File::from(self.open(path)?).metadata()?;
         if !stat.is_symlink() {

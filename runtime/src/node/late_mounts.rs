@@ -22,7 +22,7 @@ const KEPT_IN_DEV: [(&str, &str); 4] = [
     ("/dev/console", "/dev/console"),
 ];
 
-/// `pid` is the container's first process.
+/// `pid` is the container's main process.
 pub(super) fn attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
     if late.binds.is_empty() && late.private.is_empty() {
         return Ok(());

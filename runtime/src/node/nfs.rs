@@ -1,7 +1,7 @@
-//! A pod's NFS mounts. Only [`crate::nfs`] touches them, in a child process that is abandoned when it falls silent.
+//! A pod's NFS mounts. Only [`crate::nfs`] touches them, in a child process that is abandoned on timeout.
 //!
-//! The mount points lie outside the pod's directories and are removed only with `rmdir` and `unlink`, so no cleanup
-//! can descend into a server's files. All calls block, for a limited time.
+//! The mount points lie outside the pod's directories and are removed only with `rmdir` and `unlink`, so no
+//! cleanup can descend into a server's files. All calls block, for a limited time.
 
 use std::fs;
 use std::io::{self, Read};
@@ -21,7 +21,7 @@ use crate::ids::{ContainerName, PodUid, VolumeName};
 use crate::nfs::Job;
 use crate::spec::NfsExport;
 
-/// How long the helper may be silent.
+/// The timeout for the next output from the NFS helper process.
 const SILENCE_MS: u16 = 20_000;
 
 impl Runtime {
@@ -56,7 +56,7 @@ pub(super) fn fill(inner: &Inner, root: &Path, target: &str, point: &Path) -> io
     run(inner, &job).map_err(io::Error::other)
 }
 
-/// Fails unless the servers of all of a pod's mounts answer.
+/// Fails unless the servers of all of a pod's mounts respond.
 pub(super) fn probe(inner: &Inner, uid: &PodUid) -> io::Result<()> {
     with_points(inner, uid, |points| Job::Probe { points }).map(drop)
 }
@@ -69,7 +69,8 @@ fn abort(inner: &Inner, uid: &PodUid) -> bool {
     })
 }
 
-/// Runs a step that needs a pod's killed processes to be gone, and repeats it if they may have waited for a server.
+/// Runs a step that needs a pod's killed processes to be gone. If it fails and the pod has NFS mounts, aborts
+/// their pending requests and retries once.
 pub(super) fn despite_dead_servers<E>(
     inner: &Inner,
     uid: &PodUid,
@@ -97,7 +98,7 @@ pub(super) fn unmount_all(inner: &Inner, uid: &PodUid) -> io::Result<()> {
 /// Runs a job on a pod's mounts, and returns whether it has any.
 fn with_points(inner: &Inner, uid: &PodUid, job: impl FnOnce(Vec<PathBuf>) -> Job) -> io::Result<bool> {
     let mut points = mounts::mount_points_below(&inner.paths.nfs(uid))?;
-    // Unmounting a volume takes along the mounts inside it.
+    // Unmounting a volume also removes the mounts inside it.
     points.dedup_by(|inside, outer| inside != outer && inside.starts_with(outer));
     if points.is_empty() {
         return Ok(false);

@@ -15,11 +15,11 @@ use crate::state::{ContainerState, ContainerStatus, Exit, PodState, Started};
 
 pub(crate) struct Pod {
     pub paths: PodPaths,
-    /// Held during create, start and remove, never while waiting for a container's end.
+    /// Held during create, start and remove, but never while waiting for a container to exit.
     pub changing: tokio::sync::Mutex<()>,
     pub copies: Copies,
     known: Mutex<Known>,
-    /// Counts changes, for those who wait for one.
+    /// Incremented on every change, to wake waiters.
     version: watch::Sender<u64>,
 }
 
@@ -71,7 +71,7 @@ impl Pod {
     }
 
     pub fn set_shim(&self, shim: Option<Arc<Shim>>) {
-        // Dropped outside the lock: that ends its reader.
+        // Drop the old shim outside the lock. This aborts its reader task.
         let old = std::mem::replace(&mut self.known().shim, shim);
         drop(old);
         self.changed();
@@ -101,7 +101,7 @@ impl Pod {
         self.changed();
     }
 
-    /// Whether this was news.
+    /// Records an attempt's exit. Returns `false` if it was already recorded or the attempt is not the current one.
     pub fn exited(&self, name: &ContainerName, attempt: u32, exit: &Exit) -> bool {
         let mut known = self.known();
         let Some(state) = known.containers.get_mut(name).filter(|state| state.attempt == attempt) else {
@@ -116,7 +116,7 @@ impl Pod {
         true
     }
 
-    /// Waits until the container is no longer running; `None` when it is gone altogether.
+    /// Waits for the container to exit. Returns `None` if it has been removed.
     pub async fn end_of(&self, name: &ContainerName) -> Option<Exit> {
         let mut version = self.version.subscribe();
         loop {
@@ -131,7 +131,7 @@ impl Pod {
         }
     }
 
-    /// The exit code of this attempt once it has ended; `None` when nothing is known of it any more.
+    /// Waits for this attempt's exit code. Returns `None` if the attempt has been replaced or removed.
     pub async fn code_of(&self, name: &ContainerName, attempt: u32) -> Option<i32> {
         let mut version = self.version.subscribe();
         loop {

@@ -12,12 +12,13 @@ use crate::ids::{ContainerName, PodUid};
 use crate::paths::PodPaths;
 use images::files;
 
-/// The directories of a pod that outlive its release.
+/// The pod directories that are kept after its release.
 const KEPT: [&str; 2] = ["logs", "containers"];
 
 impl Runtime {
-    /// Ends the shim and removes processes, cgroups, mounts, namespaces, volumes and the containers' files.
-    /// Logs and exits stay until `remove_pod`. Idempotent; stop the containers first if they are to end gracefully.
+    /// Stops the shim and removes processes, cgroups, mounts, namespaces, volumes and the containers' files.
+    /// Logs and exit statuses remain until `remove_pod`. Idempotent. For a graceful shutdown, stop the
+    /// containers first.
     pub async fn release_pod(&self, uid: &PodUid) -> Result<(), SandboxError> {
         let Some(pod) = self.inner.find(uid) else { return Ok(()) };
         let _changing = pod.changing.lock().await;
@@ -25,7 +26,7 @@ impl Runtime {
     }
 }
 
-/// The caller holds the pod's lock, or is the only one who knows the pod.
+/// The caller must hold the pod's lock, or otherwise have exclusive access to the pod.
 pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
     files::replace(&pod.paths.released(), b"", 0o600).map_err(at(uid, "mark it as terminated"))?;
     end_shim(inner, pod, uid).await?;
@@ -44,7 +45,7 @@ fn give_back(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     strip_containers(&paths).map_err(at(uid, "remove its containers' files"))
 }
 
-/// Leaves of each attempt only the record of its end.
+/// Removes each attempt's subdirectories, keeping its exit record.
 fn strip_containers(paths: &PodPaths) -> io::Result<()> {
     for name in files::names(&paths.containers())? {
         let Ok(name) = ContainerName::new(name) else { continue };
@@ -56,7 +57,7 @@ fn strip_containers(paths: &PodPaths) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the directories in `directory` but for those named; its files stay.
+/// Removes the subdirectories of `directory`, except those in `but`. Files are kept.
 fn remove_directories(directory: &std::path::Path, but: &[&str]) -> io::Result<()> {
     if !directory.is_dir() {
         return Ok(());

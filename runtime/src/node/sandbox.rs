@@ -20,12 +20,12 @@ use crate::shim::protocol::Call;
 use crate::spec::PodSpec;
 use images::files;
 
-/// How long a shim may take to end once its containers are dead.
+/// With `QUIT_PAUSE`, how long a shim may take to accept `Quit` once its containers are killed.
 const QUIT_ROUNDS: u32 = 100;
 const QUIT_PAUSE: Duration = Duration::from_millis(10);
 const SHM_BYTES: u64 = 64 << 20;
 
-/// A pod's shared surroundings, ready for containers and for the network fabric.
+/// A pod's shared environment, ready for containers and for network setup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox {
     /// Bind-mounted network namespace; `None` if it is the host's or another pod's.
@@ -43,7 +43,8 @@ pub enum SandboxError {
 }
 
 impl Runtime {
-    /// Idempotent. After ShimLost or a reboot it gives the pod a new shim; volumes and logs are kept.
+    /// Creates a pod's sandbox. Idempotent. After `ShimLost` or a reboot, it starts a new shim and keeps
+    /// volumes and logs.
     pub async fn create_pod(&self, spec: PodSpec) -> Result<Sandbox, SandboxError> {
         let inner = &self.inner;
         let paths = inner.paths.pod(&spec.uid);
@@ -72,9 +73,8 @@ impl Runtime {
         blocking(write).await.map_err(at(&spec.uid, "update /etc/hosts"))
     }
 
-    /// Kills what runs and removes every trace: processes, cgroups, mounts, namespaces, files, and the logs
-    /// unless `Config::log_retention` keeps them.
-    /// Idempotent; stop the containers first if they are to end gracefully.
+    /// Kills the pod and removes its cgroups, mounts, namespaces and files, and its logs unless
+    /// `Config::log_retention` keeps them. Idempotent. For a graceful shutdown, stop the containers first.
     pub async fn remove_pod(&self, uid: &PodUid) -> Result<(), SandboxError> {
         let inner = &self.inner;
         let pod = inner.find(uid);
@@ -105,7 +105,7 @@ fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     write_files(inner, spec).map_err(at(uid, "write its files"))?;
     namespaces::pin(&inner.paths, spec).map_err(at(uid, "create its namespaces"))?;
     let shm = inner.paths.pod(uid).shm();
-    // Again after a lost shim: what the old containers left in it goes with them.
+    // After a lost shim, remount it to discard what the old containers left in it.
     mounts::unmount(&shm)
         .and_then(|()| match &spec.joined.ipc {
             Some(other) => mounts::bind(&mounts::handle(&inner.paths.pod(other).shm())?, &shm),
@@ -160,7 +160,7 @@ fn resolv_conf(spec: &PodSpec) -> String {
     text
 }
 
-/// The command returns once the socket listens; the shim goes on as an orphan.
+/// The command returns once the socket is listening. The shim keeps running as a daemon.
 fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").arg("shim").arg("--dir").arg(inner.paths.pod(uid).run).env_clear();
@@ -175,13 +175,13 @@ fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     Err(SandboxError::Shim { uid: uid.clone(), message })
 }
 
-/// Kills the containers, then lets the shim reap them and end, or ends it.
+/// Kills the containers, lets the shim reap them and exit, and kills the shim if it does not.
 pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> Result<(), SandboxError> {
     let Some(shim) = pod.shim() else { return Ok(()) };
     if matches!(inner.config.oci_runtime, OciRuntime::Program(_)) {
         for container in pod.state().containers {
             let call = Call::Delete { name: container.name, limit_ms: inner.limit_ms() };
-            // What it leaves is removed below.
+            // Errors are ignored, because any leftovers are removed below.
             let _ = shim.call(call).await;
         }
     }
@@ -191,20 +191,20 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
     })
     .await?;
     for _ in 0..QUIT_ROUNDS {
-        // Refused as long as it has not reaped what was killed.
+        // The shim refuses to quit until it has reaped the killed containers.
         if !matches!(shim.call(Call::Quit).await, Err(ShimError::Refused(_))) {
             break;
         }
         tokio::time::sleep(QUIT_PAUSE).await;
     }
-    // Told to end, it does so at once; if it did not listen, it is killed.
+    // A shim exits right after `Quit`. An unresponsive one is killed.
     let _ = tokio::time::timeout(Duration::from_secs(1), shim.ended()).await;
     shim.kill().await;
     pod.set_shim(None);
     Ok(())
 }
 
-/// Gives the kernel back what a pod without a shim holds: processes, cgroups, namespaces, mounts. Blocks.
+/// Frees the kernel resources of a pod without a shim: processes, cgroups, namespaces and mounts. Blocks.
 pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
     nfs::despite_dead_servers(inner, uid, || {
@@ -218,11 +218,11 @@ pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     Ok(())
 }
 
-/// Removes what a pod without a shim has left. Blocks.
+/// Removes all resources and files of a pod without a shim. Blocks.
 pub(super) fn clear(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
     let_go(inner, uid)?;
-    // The record last: until then the next agent knows that something is left.
+    // Remove the record last, so that after a crash the next agent knows that cleanup is unfinished.
     for name in files::names(&paths.data).map_err(at(uid, "list its files"))? {
         let path = paths.data.join(name);
         if path != paths.spec() && path.is_dir() {

@@ -7,16 +7,16 @@ use tokio::net::unix::pipe;
 
 use crate::sys;
 
-/// It is hung up when all that lead to it are dropped.
+/// The master side of a pseudoterminal. The terminal is hung up when all its descriptors are closed.
 pub struct Terminal(pub(super) OwnedFd);
 
 impl Terminal {
-    /// In characters.
+    /// Sets the size in characters.
     pub fn resize(&self, width: u16, height: u16) -> io::Result<()> {
         sys::set_terminal_size(&self.0, (width, height))
     }
 
-    /// It does not block, as the shim has set it: to tokio it is like a pipe that ends with an error.
+    /// The shim has made the descriptor non-blocking, so tokio can treat it as a pipe that ends with an error.
     pub(super) fn input(&self) -> io::Result<pipe::Sender> {
         pipe::Sender::from_file_unchecked(self.0.try_clone()?.into())
     }

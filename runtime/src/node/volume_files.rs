@@ -14,7 +14,7 @@ use images::files;
 
 const DATA: &str = "..data";
 
-/// The first path that is none for a file of a volume.
+/// The first path that is invalid for a file in a volume.
 pub(super) fn bad_path(contents: &BTreeMap<String, VolumeFile>) -> Option<&String> {
     let is_good = |path: &str| {
         let plain = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
@@ -23,7 +23,7 @@ pub(super) fn bad_path(contents: &BTreeMap<String, VolumeFile>) -> Option<&Strin
     contents.keys().find(|path| !is_good(path))
 }
 
-/// Has the volume show these files and no others. Unchanged ones stay as they are.
+/// Makes the volume contain exactly these files. Does nothing if the contents are unchanged.
 pub(super) fn write(
     volume: &Path,
     contents: &BTreeMap<String, VolumeFile>,
@@ -46,7 +46,7 @@ pub(super) fn write(
         }
         fs::write(&path, &file.bytes)?;
         chown(&path, None, group)?;
-        // A group that is given reads at least.
+        // With a volume group, the owner and the group can always read the file.
         let mode = file.mode & 0o777 | if group.is_some() { 0o440 } else { 0 };
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
@@ -74,7 +74,7 @@ fn count(directory: &Path) -> io::Result<usize> {
     Ok(files)
 }
 
-/// The names at the top that lead through `..data`.
+/// Updates the top-level symlinks that point through `..data`.
 fn name_files(volume: &Path, contents: &BTreeMap<String, VolumeFile>) -> io::Result<()> {
     let top: BTreeSet<&str> = contents.keys().filter_map(|path| path.split('/').next()).collect();
     for old in files::names(volume)? {

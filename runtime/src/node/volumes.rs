@@ -38,7 +38,7 @@ pub enum VolumeError {
 }
 
 impl Runtime {
-    /// What an emptyDir of the pod takes of the disk. One that is not there takes nothing.
+    /// The disk usage of one of the pod's emptyDir volumes, or 0 if it does not exist.
     pub async fn volume_bytes(&self, uid: &PodUid, name: &VolumeName) -> u64 {
         let path = self.inner.paths.pod(uid).volume(name);
         blocking(move || disk_usage(&path)).await
@@ -61,7 +61,7 @@ impl Runtime {
     }
 }
 
-/// Files with several names count once; other file systems do not. What goes meanwhile is no error.
+/// Counts hard-linked files once, skips other file systems, and ignores files that disappear meanwhile.
 fn disk_usage(root: &Path) -> u64 {
     let Ok(device) = fs::symlink_metadata(root).map(|root| root.dev()) else { return 0 };
     let (mut bytes, mut left, mut seen) = (0, vec![root.to_owned()], BTreeSet::new());
@@ -174,7 +174,8 @@ fn write_files(
 }
 
 impl Runtime {
-    /// Replaces the files of a volume that a container was started with. Mounts of single files of it stay as they are.
+    /// Replaces the files of a volume that a container was started with. Mounts of single files (subPath) are
+    /// not updated.
     pub async fn replace_files(
         &self,
         uid: &PodUid,
@@ -231,7 +232,7 @@ fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u
         mounts::tmpfs(path, &size)?;
     }
     if is_new || mounts_memory {
-        // What is made in it belongs to the group, too.
+        // The setgid bit makes new files inherit the group.
         let mode = if group.is_some() { 0o2777 } else { 0o777 };
         chown(path, None, group)?;
         fs::set_permissions(path, Permissions::from_mode(mode))?;
@@ -256,7 +257,7 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
     }
     let volume = mounts::handle(volume)?;
     let opened = match open_in_root(&volume, sub_path, OFlag::O_PATH) {
-        // It is as open as the volume is.
+        // A missing subPath is created with the volume's group and mode.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let made = make_dirs_in_root(&volume, sub_path)?;
             let whole = fs::metadata(format!("/proc/self/fd/{}", raw(&volume)))?;
@@ -272,7 +273,7 @@ pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Re
         opened => opened?,
     };
     let is_directory = fs::metadata(format!("/proc/self/fd/{}", raw(&opened)))?.is_dir();
-    // A copy resolves the mounts of an attempt again.
+    // A file copy resolves an attempt's mounts again, so the pin may already be mounted.
     mounts::unmount(pin)?;
     if is_directory {
         files::private_dir(pin)?;

@@ -20,15 +20,15 @@ pub(super) enum Command {
     State { id: String },
 }
 
-/// What the caller learns of the process that is made.
+/// The paths through which the runtime reports on the process that it creates.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RuntimeFiles {
     pub pid: Option<PathBuf>,
-    /// The socket that its terminal is sent to.
+    /// The socket that the process's terminal is sent to.
     pub console: Option<PathBuf>,
 }
 
-/// Options of any command; each takes what it needs.
+/// The options of all commands. Each command uses a subset.
 #[derive(Default)]
 struct Options {
     root: Option<PathBuf>,

@@ -85,10 +85,10 @@ impl Executor for OurExecutor {
         let strings: Result<Vec<CString>, NulError> =
             args.iter().map(|arg| CString::new(arg.as_str())).collect();
         let strings = strings.map_err(|_| ExecutorError::InvalidArg)?;
-        // What is ignored or blocked here would be so in the container, whose shell could not even trap it.
+        // The container would inherit ignored and blocked signals, and a shell cannot trap an ignored one.
         sys::reset_signals().map_err(other)?;
         let Err(error) = nix::unistd::execv(&program, &strings);
-        // Too late for an error of `create`: it belongs into the container's own log.
+        // `create` has already succeeded, so this error goes to the container's own log.
         let name = program.to_string_lossy();
         let hint = match error {
             nix::errno::Errno::EPERM => {

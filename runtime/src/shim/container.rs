@@ -21,9 +21,9 @@ use crate::paths::MESSAGE;
 use crate::state::{Exit, Started};
 use images::files;
 
-/// Bytes of a container's last message that are kept, as in Kubernetes.
+/// The size limit for a container's termination message, as in Kubernetes.
 const MESSAGE_MAX: u64 = 4 << 10;
-/// How much of one pipe is read before others get their turn.
+/// The maximum number of reads from one pipe before the others are served.
 const TURN_MAX: usize = 8;
 
 pub(super) struct Container {
@@ -32,7 +32,7 @@ pub(super) struct Container {
     pub started_at: Option<Timestamp>,
     pub exit: Option<Exit>,
     output: Option<Output>,
-    /// Leads to its standard input: a pipe, or its terminal.
+    /// The write end of its standard input: a pipe, or its terminal.
     input: Option<OwnedFd>,
     viewers: Viewers,
 }
@@ -46,7 +46,7 @@ struct Output {
 const STREAMS: [Stream; 2] = [Stream::Stdout, Stream::Stderr];
 
 impl Container {
-    /// With fresh pipes; the other ends are for the OCI runtime.
+    /// Creates the container's state and stdio pipes. The returned descriptors are for the OCI runtime.
     pub fn new(create: Create) -> io::Result<(Self, [OwnedFd; 3])> {
         let file = LogFile::open(&create.log, create.log_max_bytes, create.log_max_files)?;
         let (out, out_write) = output_pipe()?;
@@ -61,7 +61,7 @@ impl Container {
         Ok((container, [stdin, out_write, err_write]))
     }
 
-    /// What the container writes comes from its terminal now.
+    /// Switches the container's input and output to its terminal.
     pub fn set_terminal(&mut self, terminal: OwnedFd) -> io::Result<()> {
         self.input = Some(terminal.try_clone()?);
         if let Some(output) = &mut self.output {
@@ -70,7 +70,8 @@ impl Container {
         Ok(())
     }
 
-    /// Its output goes to these pipes, too. Returns what leads to its input, if that is wanted and there is one.
+    /// Also copies the output to these pipes. Returns the input descriptor, if there is one and it is
+    /// requested or a terminal.
     pub fn attach(&mut self, pipes: [OwnedFd; 2], stdin: bool) -> io::Result<Option<OwnedFd>> {
         self.create.awaits_viewer = false;
         if self.viewers.holds_output() {
@@ -87,14 +88,14 @@ impl Container {
         input.map(OwnedFd::try_clone).transpose()
     }
 
-    /// Whoever wrote to its input has ended.
+    /// Handles the end of an attached client's input.
     pub fn close_input(&mut self) {
         if self.create.stdin_once && !self.create.tty {
             self.input = None;
         }
     }
 
-    /// The runtime's name for it: a new one per attempt, so that a leftover is never met again.
+    /// The container's ID in the OCI runtime. It is unique per attempt, so leftover state never conflicts.
     pub fn id(&self) -> String {
         format!("{}-{}", self.create.name, self.create.attempt)
     }
@@ -137,8 +138,9 @@ impl Container {
         }
     }
 
-    /// The process is reaped, and with it everything in a PID namespace of its own: the pipes hold all there is. What others that
-    /// share one write later is nobody's.
+    /// Records the exit of the reaped main process. With its own PID namespace, all its processes are dead
+    /// and the pipes hold all the output. With a shared one, later output from surviving processes is
+    /// discarded.
     pub fn ended(&mut self, code: i32, signal: Option<i32>, buffer: &mut [u8]) -> Exit {
         if self.create.awaits_viewer {
             self.viewers.hold_output();
@@ -153,14 +155,14 @@ impl Container {
         if exit.message.is_empty() && code != 0 && self.create.message_from_log {
             exit.message = logs::last_words(&self.create.log).unwrap_or_default();
         }
-        // If the disk refuses, the shim still has it in memory.
+        // If the write fails, the shim still has the exit status in memory.
         let _ = files::write_json(&self.create.exit_file, &exit);
         self.exit = Some(exit.clone());
         exit
     }
 }
 
-/// The beginning of what the container has written there; nothing if it was given no such file.
+/// Reads the start of the termination message file. Empty if the container has none.
 fn last_message(file: &Path) -> String {
     let mut bytes = Vec::new();
     if let Ok(file) = File::open(file) {
@@ -191,7 +193,7 @@ impl Output {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // A terminal ends with an error.
+                // A closed terminal returns an error instead of EOF.
                 Err(_) => return self.close(index, viewers),
             }
         }
@@ -208,7 +210,7 @@ impl Output {
 
 fn output_pipe() -> io::Result<(File, OwnedFd)> {
     let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
-    // Only our end: a program that gets EAGAIN from its standard output breaks.
+    // Only the read end is non-blocking, because programs fail on EAGAIN from their standard output.
     fcntl(&read, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error: Errno| io::Error::from(error))?;
     Ok((File::from(read), write))
 }

@@ -20,7 +20,7 @@ use crate::{clock, sys};
 /// The argument of `skein shim` that starts the guard. The run directory and the cgroup parent follow it.
 pub(crate) const ARGUMENT: &str = "--guard";
 
-/// How late a freeze or a thaw can be.
+/// The polling interval, which bounds the delay of a freeze or thaw.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// When each fenced pod's lease expires, in milliseconds of CLOCK_BOOTTIME.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::clock::Timestamp;
 
-/// Longer lines are cut into parts marked P, as containerd does.
+/// Longer lines are split into parts tagged `P`, as in containerd.
 const LINE_MAX: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl LogFile {
         Ok(Self { path: path.to_owned(), file, size, max_bytes, max_files: max_files.max(1) })
     }
 
-    /// Whole lines only, so that a file never ends in the middle of one.
+    /// Appends complete lines, rotating only between lines.
     pub fn append(&mut self, mut lines: &[u8]) {
         while !lines.is_empty() {
             // As many lines as a file can hold, but at least one.
@@ -63,7 +63,7 @@ impl LogFile {
 
     fn write(&mut self, lines: &[u8]) {
         if self.size > 0 && self.size + lines.len() as u64 > self.max_bytes {
-            // Without room for a new file the old one goes on growing: better than losing lines.
+            // If rotation fails, as on a full disk, keep growing the current file rather than lose lines.
             let _ = self.rotate();
         }
         if self.file.write_all(lines).is_ok() {
@@ -100,7 +100,7 @@ pub(crate) fn numbered(path: &Path, number: u32) -> PathBuf {
 }
 
 impl Lines {
-    /// Turns a piece of output into log lines, keeping what does not end in a newline.
+    /// Converts a chunk of output to log lines, and buffers a trailing incomplete line.
     pub fn feed(&mut self, stream: Stream, now: Timestamp, piece: &[u8], out: &mut Vec<u8>) {
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
             let mut rest = part;
@@ -121,7 +121,7 @@ impl Lines {
         }
     }
 
-    /// The stream has ended. What is left is a line without a newline.
+    /// Flushes the buffered incomplete line at the end of the stream.
     pub fn end(&mut self, stream: Stream, now: Timestamp, out: &mut Vec<u8>) {
         if !self.partial.is_empty() {
             self.emit(stream, now, 'P', out);

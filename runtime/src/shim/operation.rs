@@ -42,18 +42,18 @@ impl Kind {
 #[derive(Debug)]
 pub(super) struct Operation {
     pub kind: Kind,
-    /// Connection and request that wait for the answer.
+    /// The connection and request IDs to respond to.
     pub asker: (u64, u64),
     pub deadline: Instant,
     limit_ms: u64,
     timed_out: bool,
     log: PathBuf,
     pid_file: PathBuf,
-    /// Where the runtime hands over a terminal.
+    /// The console socket, through which the runtime passes the terminal.
     console: Option<(PathBuf, OwnedFd)>,
 }
 
-/// What to run: everything about a call but who asked.
+/// The parameters of an OCI runtime call.
 pub(super) struct Plan<'a> {
     pub kind: Kind,
     pub id: String,
@@ -64,7 +64,7 @@ pub(super) struct Plan<'a> {
     pub limit_ms: u64,
 }
 
-/// Starts the runtime; the pid is its child's.
+/// Starts the OCI runtime as a child process. Returns that child's PID.
 pub(super) fn spawn(
     dir: &Path,
     program: Option<&Path>,
@@ -113,7 +113,7 @@ pub(super) fn spawn(
 }
 
 impl Operation {
-    /// Kills the call when its time is over. It is reaped like any other child.
+    /// Kills the call once its deadline has passed. It is reaped like any other child.
     pub fn enforce(&mut self, pid: Pid, now: Instant) {
         if now >= self.deadline && !self.timed_out {
             self.timed_out = true;
@@ -121,7 +121,7 @@ impl Operation {
         }
     }
 
-    /// The container process's pid where the call made one.
+    /// Removes the call's temporary files. Returns the PID of the container process that it created, if any.
     pub fn finish(&self, code: i32) -> Result<Option<Pid>, Refusal> {
         let outcome = self.outcome(code);
         let _ = files::remove_file(&self.log);
@@ -132,7 +132,7 @@ impl Operation {
         outcome
     }
 
-    /// What the container or process has as its terminal; only after the call has ended well.
+    /// Receives the terminal of the container or exec process. Valid only after the call has succeeded.
     pub fn terminal(&self) -> Result<Option<OwnedFd>, Refusal> {
         let terminal = self.console.as_ref().map(|(_, socket)| protocol::terminal(socket)).transpose();
         terminal.map_err(|error| Refusal::Io(format!("no terminal: {error}")))

@@ -17,26 +17,26 @@ use nix::unistd::{Gid, Pid, Uid, chdir, pivot_root, setgroups, setresgid, setres
 use crate::sys;
 use images::files;
 
-/// The argument of `skein shim` that makes it this process.
+/// The argument of `skein shim` that starts the pause process.
 pub(super) const ARGUMENT: &str = "--pause";
 
 const NOBODY: u32 = 65534;
 
 pub(super) struct Pause {
     pub pid: Pid,
-    /// Closed with the shim, however that ends.
+    /// Closed when the shim exits for any reason, which ends the pause process.
     _shim: ChildStdin,
 }
 
 impl Pause {
-    /// Makes the namespace; `link` leads to it. Waits for as long as the process takes to shut itself in.
+    /// Creates the PID namespace and a symlink to it at `link`. Blocks until the pause process has isolated itself.
     pub fn begin(link: &Path) -> io::Result<Pause> {
         let own = File::open("/proc/self/ns/pid")?;
         unshare(CloneFlags::CLONE_NEWPID)?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0("skein").args(["shim", ARGUMENT]).env_clear();
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
-        // All other children stay in the shim's own.
+        // Switch back, so that later children start in the shim's own PID namespace.
         setns(&own, CloneFlags::CLONE_NEWPID)?;
         let mut child = child?;
         let (Some(shim), Some(mut ready)) = (child.stdin.take(), child.stdout.take()) else {
@@ -50,9 +50,9 @@ impl Pause {
     }
 }
 
-/// What that process does until its shim ends.
+/// The pause process's main function. It returns when the shim exits.
 pub(super) fn run() -> io::Result<()> {
-    // Whoever does not want to know of its children's ends has them reaped by the kernel.
+    // With SIGCHLD ignored, the kernel reaps children automatically.
     sys::ignore_signal(Signal::SIGCHLD)?;
     prctl::set_name(c"pause")?;
     shut_in()?;
@@ -62,12 +62,12 @@ pub(super) fn run() -> io::Result<()> {
     Ok(())
 }
 
-/// An empty root, no network, no capabilities.
+/// Isolates this process: an empty root, no network and no capabilities.
 fn shut_in() -> io::Result<()> {
     let namespaces = [CloneFlags::CLONE_NEWNS, CloneFlags::CLONE_NEWNET, CloneFlags::CLONE_NEWIPC];
     unshare(namespaces.into_iter().collect())?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-    // Any directory will do; this one is everywhere.
+    // Any mount point would do, and /proc always exists.
     mount(Some("tmpfs"), "/proc", Some("tmpfs"), MsFlags::MS_RDONLY, None::<&str>)?;
     chdir("/proc")?;
     pivot_root(".", ".")?;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::ContainerName;
 use crate::state::{Exit, Started};
 
-/// No message comes near it; both sides read with a buffer of this size.
+/// The receive buffer size on both sides. Real messages are far smaller.
 pub(crate) const MESSAGE_MAX: usize = 32 << 10;
 /// Standard input, output and error of an exec.
 const DESCRIPTORS: usize = 3;
@@ -39,22 +39,23 @@ pub(crate) enum Call {
         name: ContainerName,
         limit_ms: u64,
     },
-    /// Comes with three descriptors.
+    /// Sent with three file descriptors: standard input, output and error.
     Exec {
         name: ContainerName,
         session: u64,
         process: PathBuf,
         limit_ms: u64,
-        /// The answer brings the terminal.
+        /// If set, the response carries the terminal's descriptor.
         #[serde(default)]
         tty: bool,
     },
-    /// Shows a container's output to whoever reads these two pipes. The answer brings what leads to its input, if there is one.
+    /// Copies a container's output to the two pipes sent with the request. The response carries the
+    /// descriptor of its input, if there is one.
     Attach {
         name: ContainerName,
         stdin: bool,
     },
-    /// Who was attached sends no more input.
+    /// An attached client's input has ended.
     CloseInput {
         name: ContainerName,
     },
@@ -71,12 +72,12 @@ pub(crate) enum Call {
         limit_ms: u64,
     },
     Status,
-    /// Ends the shim; refused while a container runs.
+    /// Makes the shim exit. Refused while a container is running.
     Quit,
 }
 
 impl Call {
-    /// How long the OCI runtime may take for it.
+    /// The timeout of the OCI runtime call that this request makes.
     pub fn limit(&self) -> Duration {
         Duration::from_millis(match self {
             Self::Create(create) => create.limit_ms,
@@ -99,17 +100,17 @@ pub(crate) struct Create {
     pub exit_file: PathBuf,
     pub oom_file: Option<PathBuf>,
     pub limit_ms: u64,
-    /// The bundle joins the pod's own PID namespace, which the shim makes and keeps.
+    /// The bundle joins the pod's shared PID namespace, which the shim creates and keeps alive.
     #[serde(default)]
     pub shared_pid: bool,
     #[serde(default)]
     pub message_from_log: bool,
-    /// Its output is for the first who attaches, from its beginning.
+    /// Hold the output until the first client attaches, so that it gets all of it.
     #[serde(default)]
     pub awaits_viewer: bool,
     #[serde(default)]
     pub stdin: bool,
-    /// Its standard input ends with the first client's.
+    /// Close standard input when the first attached client's input ends.
     #[serde(default)]
     pub stdin_once: bool,
     #[serde(default)]
@@ -157,7 +158,7 @@ pub enum Refusal {
     Io(String),
 }
 
-/// By directory descriptor, so that the path's length (at most 108 bytes in an address) never matters.
+/// Binds through a directory descriptor, which avoids the 108-byte limit on socket paths.
 pub(crate) fn bind_in(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     let directory = File::open(dir)?;
     images::files::remove_file(&dir.join(name))?;
@@ -177,7 +178,7 @@ pub(crate) fn dial(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Where an OCI runtime hands over the terminal that it has made. (OCI runtimes' `--console-socket`)
+/// Creates the socket on which an OCI runtime passes the terminal that it creates (`--console-socket`).
 pub(crate) fn console(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     let directory = File::open(dir)?;
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -187,7 +188,7 @@ pub(crate) fn console(dir: &Path, name: &str) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// The terminal, once the OCI runtime has ended well: it lies in the socket by then.
+/// Receives the terminal. It is already queued on the socket once the OCI runtime has exited successfully.
 pub(crate) fn terminal(console: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let connection = crate::sys::adopt_fd(accept4(console.as_raw_fd(), flags)?);
@@ -220,7 +221,7 @@ pub(crate) fn send(socket: impl AsFd, message: &impl Serialize, fds: &[BorrowedF
     Ok(())
 }
 
-/// `None` at the end of the connection.
+/// Returns `None` if the peer has closed the connection.
 pub(crate) fn receive<T: DeserializeOwned>(
     socket: impl AsFd,
     buffer: &mut [u8],

@@ -7,13 +7,13 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use nix::poll::PollFlags;
 
-/// What a pipe holds at most.
+/// The limit on held output per stream, which is the maximum capacity of a pipe.
 const HELD_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Viewers {
     all: Vec<Viewer>,
-    /// Both streams of a container that has ended before its first viewer came.
+    /// The stdout and stderr of a container that exited before the first client attached.
     held: Option<[Vec<u8>; 2]>,
 }
 
@@ -21,17 +21,17 @@ struct Viewer {
     stream: usize,
     pipe: File,
     waiting: Vec<u8>,
-    /// Nothing more comes.
+    /// Whether the stream has ended, so that the pipe is closed once `waiting` is written.
     last: bool,
 }
 
 impl Viewers {
-    /// `pipe` does not block.
+    /// `pipe` must be non-blocking.
     pub fn add(&mut self, stream: usize, pipe: OwnedFd) {
         self.all.push(Viewer { stream, pipe: pipe.into(), waiting: Vec::new(), last: false });
     }
 
-    /// What is shown from now on waits for a viewer.
+    /// Buffers all further output until a client attaches.
     pub fn hold_output(&mut self) {
         self.held = Some(Default::default());
     }
@@ -40,7 +40,7 @@ impl Viewers {
         self.held.is_some()
     }
 
-    /// These pipes get what is held, and end.
+    /// Writes the held output to these pipes, and then closes them.
     pub fn hand_over(&mut self, pipes: [OwnedFd; 2]) {
         let held = self.held.take().unwrap_or_default();
         for (stream, (pipe, waiting)) in pipes.into_iter().zip(held).enumerate() {
@@ -53,7 +53,7 @@ impl Viewers {
         self.all.iter().any(|viewer| !viewer.waiting.is_empty())
     }
 
-    /// What each waits for: room if it is behind. That it has gone is told anyway.
+    /// The events to poll for: `POLLOUT` if a client has pending output. `poll` always reports a disconnect.
     pub fn polled(&self) -> impl Iterator<Item = (PollFlags, BorrowedFd<'_>)> {
         self.all.iter().map(|viewer| {
             let flags = if viewer.waiting.is_empty() { PollFlags::empty() } else { PollFlags::POLLOUT };
@@ -71,7 +71,7 @@ impl Viewers {
         self.flush();
     }
 
-    /// The stream has ended: its viewers see the end after what is still on its way.
+    /// Ends a stream. Its clients see EOF after the pending output.
     pub fn end(&mut self, stream: usize) {
         self.all.iter_mut().filter(|viewer| viewer.stream == stream).for_each(|viewer| viewer.last = true);
         self.flush();

@@ -14,11 +14,13 @@ pub struct PodSpec {
     pub name: String,
     pub hostname: String,
     pub dns: DnsConfig,
-    /// Further lines of /etc/hosts, behind the machine's own on its network; the pod's own address is among them if the agent knows it.
+    /// Additional /etc/hosts entries, which follow the node's own for a pod on the host network. They include
+    /// the pod's address if the agent knows it.
     pub hosts: Vec<(IpAddr, Vec<String>)>,
-    /// The host's network instead of a namespace of its own.
+    /// Use the host's network namespace.
     pub host_network: bool,
-    /// What the pod weighs against others (as `Resources::cpu_shares`); by itself as much as any.
+    /// The pod's CPU weight relative to other pods, in the unit of `Resources::cpu_shares`. `None` is the
+    /// default weight.
     #[serde(default)]
     pub cpu_shares: Option<u64>,
     /// False for a pod that was set up by an agent without PID and storage limits: it stays exempt from them.
@@ -27,7 +29,7 @@ pub struct PodSpec {
     /// False for a pod that was set up before NET_RAW became a default capability: its containers restart without it.
     #[serde(default)]
     pub has_net_raw: bool,
-    /// The most processes and threads of all its containers together.
+    /// The limit on processes and threads across all its containers.
     #[serde(default)]
     pub pids_limit: Option<u64>,
     #[serde(default)]
@@ -37,10 +39,10 @@ pub struct PodSpec {
     pub shared_pid: bool,
     #[serde(default)]
     pub host_ipc: bool,
-    /// Of the pod's own namespaces, by name.
+    /// The sysctls to set in the pod's own namespaces, by name.
     #[serde(default)]
     pub sysctls: BTreeMap<String, String>,
-    /// Ports of the host that lead to the pod. Kept for whoever sets up its network; the runtime opens none.
+    /// Host ports forwarded to the pod. They are only recorded for network setup; the runtime does not open them.
     #[serde(default)]
     pub port_mappings: Vec<PortMapping>,
     /// Identifies who may read the pod's logs after its removal. Without it, they are not kept.
@@ -57,19 +59,19 @@ pub struct PodSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joined {
     pub network: Option<PodUid>,
-    /// That of its first running container.
+    /// The PID namespace of that pod's first running container is joined.
     pub pid: Option<PodUid>,
     /// Includes /dev/shm.
     pub ipc: Option<PodUid>,
 }
 
-/// A port of the host that leads to one of the pod's.
+/// A host port that is forwarded to a port of the pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortMapping {
     pub protocol: PortProtocol,
     pub host_port: u16,
     pub container_port: u16,
-    /// Only at this address of the host.
+    /// Restricts the mapping to this host address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_address: Option<std::net::Ipv4Addr>,
 }

@@ -37,7 +37,7 @@ pub fn on_host(test: impl AsyncFnOnce(&mut Host)) {
     run_test(test);
 }
 
-/// The same with cgroup v2 only. On a hybrid machine, it lacks the controllers that v1 has.
+/// Like `on_host`, with cgroup v2 only. On a hybrid machine, the controllers bound to v1 are unavailable.
 pub fn on_v2_host(test: impl AsyncFnOnce(&mut Host)) {
     enter_namespace();
     let unified = Path::new(CGROUPS).join("unified");
@@ -103,10 +103,10 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
             if !cgroup.exists() {
                 break;
             }
-            // Who was killed is gone when the kernel has got to it; asked again then.
+            // Killed processes take a moment to exit, so wait and retry.
             std::thread::sleep(Duration::from_millis(10));
         }
-        // The common parent goes with the last of us.
+        // This succeeds for the last test that uses the common parent cgroup.
         let _ = cgroup.parent().map(fs::remove_dir);
     }
     let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
@@ -119,7 +119,7 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
     let _ = fs::remove_dir_all(dir);
 }
 
-/// What runs that were killed have left: their process ids are no more.
+/// Removes the leftovers of killed test runs, whose PIDs no longer exist.
 fn sweep() {
     for entry in fs::read_dir(BASE).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
@@ -144,7 +144,7 @@ pub fn shims(dir: &Path) -> Vec<i32> {
     pids.filter(is_ours).collect()
 }
 
-/// Asks until there is an answer.
+/// Polls until `answer` returns a value. Panics after 10 seconds.
 pub async fn until<T>(what: &str, mut answer: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
@@ -159,7 +159,7 @@ pub async fn until<T>(what: &str, mut answer: impl AsyncFnMut() -> Option<T>) ->
         .unwrap_or_else(|_| panic!("not within 10 s: {what}"))
 }
 
-/// Whether a process is no more, or only its exit code is left.
+/// Whether a process has exited or is a zombie.
 pub fn is_gone(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.is_empty() || stat.contains(") Z ")
@@ -217,7 +217,7 @@ impl Host {
         Ok(())
     }
 
-    /// What remains of an agent that was killed: nothing in memory, everything else.
+    /// Simulates a killed agent: drops its in-memory state and leaves everything else.
     pub fn kill_agent(&mut self) {
         self.events = None;
         self.runtime = None;
@@ -244,7 +244,7 @@ impl Host {
         spec
     }
 
-    /// Starts it and waits for its end.
+    /// Starts a container and waits for it to exit.
     pub async fn run(&self, uid: &PodUid, spec: ContainerSpec) -> Exit {
         let name = spec.name.clone();
         self.runtime().start_container(uid, spec).await.unwrap();
@@ -252,7 +252,7 @@ impl Host {
     }
 
     pub async fn end(&self, uid: &PodUid, name: &ContainerName) -> Exit {
-        // Not by its event: that is the test's.
+        // Poll the status, so that the exit event is left for the test.
         until(&format!("{name} ends"), async || match self.status(uid, name).await {
             ContainerStatus::Exited(exit) => Some(exit),
             _ => None,
@@ -278,7 +278,7 @@ impl Host {
         String::from_utf8(text).unwrap()
     }
 
-    /// Runs a script in a container of a fresh pod; its output and end.
+    /// Runs a script in a container of a fresh pod. Returns its output and exit status.
     pub async fn output(
         &self,
         uid: &str,
@@ -318,7 +318,7 @@ impl Host {
         let mut session = self.runtime().exec(uid, &container(name), spec).await.unwrap();
         let mut output = Vec::new();
         for pipe in [&mut session.stdout, &mut session.stderr] {
-            // A terminal ends with an error.
+            // A closed terminal returns an error instead of EOF.
             let _ = pipe.read_to_end(&mut output).await;
         }
         session.wait().await.unwrap();
@@ -349,7 +349,7 @@ impl Host {
         }
     }
 
-    /// No process, mount, namespace, cgroup or file of a pod.
+    /// Asserts that no process, mount, namespace, cgroup or file of a pod is left.
     pub fn check_clean(&self, cgroup: &str) {
         assert_eq!(shims(&self.dir), Vec::<i32>::new(), "shims");
         for controller in hierarchies() {
@@ -371,7 +371,7 @@ impl Host {
     }
 }
 
-/// SKEIN_TEST_EXECUTABLE measures another build, for example an optimised one.
+/// `SKEIN_TEST_EXECUTABLE` selects another build, for example an optimised one for measurements.
 fn executable() -> PathBuf {
     std::env::var_os("SKEIN_TEST_EXECUTABLE").unwrap_or(env!("CARGO_BIN_EXE_runtime-host").into()).into()
 }

@@ -59,7 +59,7 @@ fn containers_may_share_their_processes() {
         let mut first = host.shell("first", waits);
         host.runtime().start_container(&uid, first.clone()).await.unwrap();
         until("it listens", async || host.log(&uid, "first").await.contains("up").then_some(())).await;
-        // Even who may trace the first process finds nothing there.
+        // Even a container that may trace PID 1 gains nothing from it.
         let looks = "ps; ls -A /proc/1/root/ | wc -l; grep CapPrm /proc/1/status; exec sleep 8888";
         let mut second = host.shell("second", looks);
         second.security.add_capabilities = vec!["SYS_PTRACE".to_owned()];
@@ -147,7 +147,7 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
         host.run(&uid, spec.clone()).await;
         let log = host.log(&uid, "main").await;
         let lines: Vec<&str> = log.lines().filter(|line| !line.contains("Read-only")).collect();
-        // "up" leads to "/", which inside the volume is the volume itself.
+        // The symlink "up" points to "/", which resolves to the volume's own root.
         assert_eq!(
             lines,
             ["from the hostvalue", "refused", "sub", "up", "w", "1", "444", "refused"],
@@ -171,7 +171,7 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
     });
 }
 
-/// 200 with SKEIN_TEST_PODS=200; the harness checks that nothing is left.
+/// `SKEIN_TEST_PODS` sets the number of pods. The harness checks for leaks.
 #[test]
 fn many_pods_leave_nothing() {
     on_host(async |host| {
@@ -218,7 +218,7 @@ fn a_pod_weighs_what_its_containers_ask_for() {
         let uid = spec.uid.clone();
         host.runtime().create_pod(spec).await.unwrap();
         host.runtime().start_container(&uid, host.shell("main", "exec sleep 999")).await.unwrap();
-        // The machine's own: v1 has a tree for each controller.
+        // Read the host's cgroup files. v1 has one hierarchy per controller.
         let read = |tree: &str, file: &str| {
             std::fs::read_to_string(format!("/sys/fs/cgroup{tree}{}/podp1/{file}", host.config.cgroup_parent))
         };

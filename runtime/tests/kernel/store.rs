@@ -67,7 +67,7 @@ fn every_cut_of_an_archive_is_refused_and_leaves_nothing() {
     let dir = Dir::new("cut");
     let store = dir.open();
     let tar = small().tar();
-    // The last 1024 bytes are tar's end mark, which may lack.
+    // The last 1024 bytes are tar's end marker, which is optional.
     let blocks = (tar.len() - 1024) / 512;
     for cut in (0..blocks).map(|block| block * 512).chain((0..20).map(|i| i * 397 % tar.len().min(4000))) {
         let refused = store.load_archive(&tar[..cut], None);
@@ -144,7 +144,7 @@ fn a_damaged_blob_is_put_aside_when_it_is_read_and_a_good_copy_takes_its_place()
         let path = dir.0.join("blobs/sha256").join(digest.hex());
         let good = std::fs::read(&path).unwrap();
         let mut bad = good.clone();
-        // A document stays one.
+        // Corrupt a JSON document so that it remains valid JSON.
         let letter = bad.iter().position(u8::is_ascii_lowercase).filter(|_| bad[0] == b'{');
         bad[letter.unwrap_or(good.len() / 2)] ^= 1;
         std::fs::write(&path, &bad).unwrap();
@@ -213,7 +213,7 @@ fn upper_layers_hide_replace_and_link() {
         };
         empty("etc/.wh.plain");
         empty("home/.wh..wh..opq");
-        // In either order: the layer's own stays.
+        // A layer's own entry is kept whether it precedes or follows the whiteout.
         empty("usr/.wh.share");
         empty("usr/share/own");
         empty("var/own");
@@ -240,7 +240,7 @@ fn upper_layers_hide_replace_and_link() {
     });
 }
 
-/// As many as builders make, whose directories are longer to name than the kernel takes in one mount.
+/// The most layers that builders produce. Their paths exceed the kernel's limit on mount options.
 #[test]
 fn an_image_of_127_layers_runs() {
     on_host(async |host| {
@@ -256,7 +256,7 @@ fn an_image_of_127_layers_runs() {
     });
 }
 
-/// The archives users have are skopeo's.
+/// Users typically create archives with skopeo.
 #[test]
 fn an_archive_written_by_skopeo_loads() {
     let dir = Dir::new("skopeo");

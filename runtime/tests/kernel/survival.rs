@@ -37,11 +37,11 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
         std::fs::write(shared.join("go"), "").unwrap();
         until("it has ended while there was no agent", async || is_gone(started.pid).then_some(())).await;
         host.open().await.unwrap();
-        // The shim may be about to write it down.
+        // The shim may not have recorded the exit yet.
         let exit = host.end(&uid, &spec.name).await;
         assert_eq!((exit.code, exit.started_at), (9, Some(started.started_at)));
         assert_eq!(host.log(&uid, "main").await, "begun\nended\n");
-        // And it is a whole agent: restart it, hear of its end.
+        // The new agent is fully functional: it restarts the container and receives its exit event.
         spec.attempt = 1;
         host.runtime().start_container(&uid, spec.clone()).await.unwrap();
         let event = host.event().await;
@@ -49,7 +49,7 @@ fn a_new_agent_finds_containers_exit_codes_and_logs() {
     });
 }
 
-/// systemd ends what is in a unit's cgroup: shims are not in the agent's, also those of agents that left them there.
+/// systemd kills everything in a unit's cgroup, so shims must leave the agent's, including those of older agents.
 #[test]
 fn shims_have_cgroups_of_their_own() {
     let Some(root) = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"]
@@ -160,7 +160,7 @@ fn removals_and_creations_that_were_cut_off_are_finished() {
         host.runtime().create_pod(spec.clone()).await.unwrap();
         host.runtime().start_container(&spec.uid, host.shell("main", "exec sleep 1000")).await.unwrap();
         host.kill_agent();
-        // As remove_pod leaves it when killed after the record is gone, with everything still there.
+        // Simulate `remove_pod` being killed after deleting the record, with everything else still present.
         std::fs::remove_file(host.config.data.join("pods/p1/pod.json")).unwrap();
         host.open().await.unwrap();
         assert!(host.runtime().pods().await.is_empty());
@@ -237,7 +237,7 @@ fn a_release_that_was_cut_off_is_finished_and_logs_and_exits_outlive_it() {
         let exit = host.run(&uid, host.shell("main", "echo said; exit 4")).await;
         assert_eq!((exit.code, shims(&host.dir).len()), (4, 1));
         host.kill_agent();
-        // As far as an agent that was killed right at the beginning came.
+        // Simulate an agent that was killed right after writing the release marker.
         let record = std::fs::read_dir(host.dir.join("data/pods")).unwrap().next().unwrap().unwrap().path();
         std::fs::write(record.join("released"), "").unwrap();
         host.open().await.unwrap();

@@ -5,7 +5,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::harness::{container, on_host};
 
-/// Reads until the text is there.
+/// Reads until the output contains the text.
 async fn until_said(output: &mut (impl AsyncRead + Unpin), text: &str) -> String {
     let mut said = String::new();
     while !said.contains(text) {

@@ -212,7 +212,7 @@ pub enum Reason {
     /// `owner` is a pod's UID, a Service's ID, or a description of the cluster's own use of the port.
     #[error("{frontend} already belongs to {owner}: choose another port or address")]
     PortTaken { frontend: Frontend, owner: String },
-    /// A cause that no caller handles.
+    /// Any other cause, which callers do not handle specifically.
     #[error("{0}")]
     Other(String),
 }
@@ -223,7 +223,7 @@ impl From<String> for Reason {
     }
 }
 
-/// Logs show the message.
+/// Formats as the message, so that logs are readable.
 impl fmt::Debug for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.to_string(), f)

@@ -60,7 +60,7 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
     }
 }
 
-/// Announces an address that is not assigned to an interface, in its subnet or else in all subnets.
+/// Announces an unassigned address on the interfaces in its subnet or, if there are none, on all interfaces.
 pub fn announce_loose(address: Ipv4Addr) -> io::Result<()> {
     let bits =
         |address: Option<nix::sys::socket::SockaddrStorage>| Some(address?.as_sockaddr_in()?.ip().to_bits());
@@ -117,7 +117,7 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
         let mut frame = [0; 42];
         recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame).ok().map(|(_, from)| (frame, from))
     });
-    // A pod can send any frame on its own interface.
+    // Ignore frames from interfaces that were not probed, because a pod can send any frame on its own.
     let probed: BTreeSet<usize> =
         links.iter().filter_map(|link| Some(link.address?.as_link_addr()?.ifindex())).collect();
     let frames =
@@ -127,13 +127,13 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
     Ok(senders.filter(|sender| addresses.contains(sender)).collect())
 }
 
-/// Receives ARP on all interfaces.
+/// Opens a packet socket that receives ARP on all interfaces.
 fn open() -> io::Result<Socket> {
     let arp = i32::from((libc::ETH_P_ARP as u16).to_be());
     Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(arp.into()))
 }
 
-/// Broadcasts a request, if the entry is an interface's own. An interface that is down is skipped.
+/// Broadcasts an ARP request if `link` is an interface's link-layer entry. An interface that is down is skipped.
 fn request(socket: &Socket, link: &InterfaceAddress, sender: Ipv4Addr, target: Ipv4Addr) {
     let Some(place) = link.address.as_ref().and_then(|address| address.as_link_addr()) else { return };
     let Some(mac) = place.addr() else { return };

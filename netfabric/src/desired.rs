@@ -76,7 +76,7 @@ pub struct Desired {
     pub service_cidr: Ipv4Net,
     /// Local addresses that serve NodePorts and host ports.
     pub node_port_addresses: BTreeSet<Ipv4Addr>,
-    /// The host's addresses in these ranges serve them too, for as long as an interface has them.
+    /// Host addresses in these ranges also serve NodePorts and host ports, while they are assigned to an interface.
     pub node_port_ranges: Vec<Ipv4Net>,
     /// The UDP port of the overlay.
     pub vxlan_port: u16,
@@ -91,7 +91,7 @@ pub struct Desired {
 /// Whether the VXLAN devices leave the checksums of outgoing packets to the network card.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChecksumOffload {
-    /// Off above a driver that is known to corrupt them, and otherwise left as it is.
+    /// Off with a driver that is known to corrupt checksums, and otherwise unchanged.
     #[default]
     Auto,
     On,
@@ -107,7 +107,7 @@ pub struct LocalNode {
     pub underlay: IpAddr,
 }
 
-/// A network and this node's part of it.
+/// A network and this node's address block in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Network {
     pub id: NetworkId,
@@ -117,21 +117,21 @@ pub struct Network {
     pub cidr: Ipv4Net,
     /// The VXLAN id.
     pub vni: u32,
-    /// The addresses of this node's pods.
+    /// The address range for this node's pods.
     pub block: Ipv4Net,
     /// This node's own address in the network, the first of `block`.
     pub overlay: Ipv4Addr,
     pub options: NetworkOptions,
 }
 
-/// What sets a network apart from the default one.
+/// The options in which a network can differ from the default network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkOptions {
-    /// Its pods open no connections that leave it, and have no host ports.
+    /// Its pods cannot open connections to outside the network, and have no host ports.
     pub is_internal: bool,
-    /// An address that every node has in addition to its own.
+    /// A gateway address that every node has in addition to its overlay address.
     pub gateway: Option<Ipv4Addr>,
-    /// The addresses that users have chosen, and the nodes of their pods. They may be in any node's block.
+    /// User-assigned pod addresses, each with its pod's node. They may be in any node's block.
     pub fixed: BTreeMap<Ipv4Addr, NodeName>,
 }
 
@@ -142,17 +142,17 @@ pub struct Peer {
     pub name: NodeName,
     /// The address at which the peer is reached.
     pub underlay: IpAddr,
-    /// Its part of each network.
+    /// The peer's address block in each network.
     pub networks: Vec<PeerNetwork>,
     /// Whether its DNS server may be used as a fallback. False once the peer is suspected to have failed.
     pub serves_dns: bool,
 }
 
-/// A peer's part of a network.
+/// A peer's addresses in one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerNetwork {
     pub id: NetworkId,
-    /// The addresses of the peer's pods.
+    /// The address range for the peer's pods.
     pub block: Ipv4Net,
     /// The peer's own address in the network.
     pub overlay: Ipv4Addr,
@@ -171,7 +171,7 @@ pub struct LocalPod {
     pub interface: Interface,
 }
 
-/// One of a pod's interfaces. The default route of the one with the lowest number applies.
+/// One of a pod's interfaces. The lowest-numbered one provides the default route.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Interface {
     /// The number after `eth`.

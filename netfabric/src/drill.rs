@@ -25,7 +25,7 @@ pub type StopToken = [u8; 16];
 /// What to drop, in addition to the traffic of pods and Services, and when.
 #[derive(Debug, Clone)]
 pub struct Isolation {
-    /// Until the rules apply.
+    /// The time until the rules take effect.
     pub delay: Duration,
     pub duration: Duration,
     pub mesh_port: u16,
@@ -46,7 +46,7 @@ pub fn isolate(isolation: &Isolation) -> io::Result<()> {
     {
         tracing::warn!(%error, "cannot load ARP rules: this node still answers for its load balancer addresses");
     }
-    // Last, because the delay starts now.
+    // Load this table last, because the delay starts when it is loaded.
     nft::run_once(&rules::inet(isolation, &published), |_| ()).map_err(io::Error::other)
 }
 

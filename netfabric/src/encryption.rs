@@ -14,7 +14,7 @@ use crate::net::{Ipv4Net, LinkName, TUNNEL_LINK_PREFIX};
 
 /// The addresses inside both devices. The range is reserved (RFC 1112), so no cluster network overlaps it.
 pub(crate) const RANGE: Ipv4Net = Ipv4Net::around(Ipv4Addr::new(247, 114, 0, 0), 15);
-/// What WireGuard adds to a packet over IPv4.
+/// The bytes that WireGuard adds to a packet over IPv4.
 pub(crate) const OVERHEAD: u32 = 60;
 
 /// How the overlay travels between nodes. By default, in clear text.
@@ -41,7 +41,7 @@ pub struct Tunnel {
     pub peers: BTreeMap<NodeName, PublicKey>,
 }
 
-/// Which of a node's two devices.
+/// Identifies one of a node's two WireGuard devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     First,
@@ -73,7 +73,7 @@ impl Encryption {
         self.sends_through.map_or(Some(underlay), |slot| self.address(slot, peer))
     }
 
-    /// The bytes that pods' packets must leave free, also before the devices send.
+    /// The MTU overhead of encryption. It applies as soon as a device exists, even before it is used for sending.
     pub(crate) fn overhead(&self) -> u32 {
         if self.tunnels.is_empty() { 0 } else { OVERHEAD }
     }
@@ -107,7 +107,7 @@ pub struct Device {
     pub(crate) peers: BTreeMap<PublicKey, DevicePeer>,
 }
 
-/// What a WireGuard device knows about one key.
+/// The settings of one peer on a WireGuard device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DevicePeer {
     pub(crate) endpoint: Option<SocketAddr>,

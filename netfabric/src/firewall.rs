@@ -18,12 +18,12 @@ use iptables::LEGACY;
 /// A chain counts as allowing our traffic if a rule's comment contains this text.
 const OPENED: &str = "skein";
 
-/// Where a firewall sees a pod's packets.
+/// The netfilter hook at which a firewall sees a pod's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hook {
-    /// On their way to the node itself, such as its DNS server.
+    /// Packets to the node itself, such as to its DNS server.
     Input,
-    /// On their way to other pods and to the outside.
+    /// Packets to other pods and to external hosts.
     Forward,
 }
 

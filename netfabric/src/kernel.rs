@@ -24,7 +24,7 @@ use nix::sched::{CloneFlags, setns};
 
 /// Runs `work` on a short-lived thread inside a network namespace.
 ///
-/// A namespace belongs to a thread; a borrowed one of the runtime would take every other task along.
+/// Namespaces are per thread, so switching one of tokio's threads would affect every other task on it.
 #[expect(clippy::disallowed_methods, reason = "driver: the thread is joined here")]
 pub fn inside<T: Send + 'static>(
     netns: &Path,

@@ -8,7 +8,7 @@ use socket2::{SockFilter, SockRef};
 
 use crate::net::Ipv4Net;
 
-/// Where a socket filter finds the destination address of an IPv4 packet.
+/// The offset of an IPv4 packet's destination address, for a socket filter.
 const DESTINATION: u32 = (SKF_NET_OFF + 16).cast_unsigned();
 
 /// Makes an IPv4 listener drop packets to addresses outside `ranges`.

@@ -11,9 +11,9 @@ pub use api::prefix::Ipv4Net;
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// Stands for the address of an interface that has none.
+    /// The placeholder for an interface without a MAC address.
     pub const NONE: Self = Self([0; 6]);
-    /// What every pod has as the address of its gateway: the host side of each veth.
+    /// The MAC address of every pod's gateway, which is the host side of its veth.
     pub const GATEWAY: Self = Self([0x02, 0x73, 0x6b, 0x00, 0x00, 0x01]);
 
     /// The address of a pod's interface.
@@ -22,7 +22,7 @@ impl Mac {
         Self([0x02, 0x73, a, b, c, d])
     }
 
-    /// The address of a node's VXLAN device: every node derives every other's.
+    /// The address of a node's VXLAN device. Every node can derive it for every other node.
     pub fn of_overlay(node: &str, network: u32) -> Self {
         let hash = fnv64(&[node.as_bytes(), b"/", &network.to_be_bytes()[2..]]).to_be_bytes();
         Self([0x06, hash[0], hash[1], hash[2], hash[3], hash[4]])
@@ -46,13 +46,13 @@ impl fmt::Debug for Mac {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkName(String);
 
-/// What the names of host sides of pods' veths begin with.
+/// The name prefix of the host side of pods' veths.
 pub const POD_LINK_PREFIX: &str = "skp";
-/// What the names of VXLAN devices begin with.
+/// The name prefix of VXLAN devices.
 pub const OVERLAY_LINK_PREFIX: &str = "skx";
 /// The name prefix of WireGuard devices. Firewall rules for the VXLAN devices match them too.
 pub const TUNNEL_LINK_PREFIX: &str = "skxwg";
-/// What the labels of addresses end with that we put on the machine's own interfaces.
+/// The label suffix of addresses that skein adds to the host's own interfaces.
 pub const HELD_LABEL: &str = ":sk";
 /// Whether an interface of this name, or an address with this label, is ours.
 pub fn is_our_link(name: &str) -> bool {
@@ -60,19 +60,19 @@ pub fn is_our_link(name: &str) -> bool {
     is_label || name.starts_with(POD_LINK_PREFIX) || name.starts_with(OVERLAY_LINK_PREFIX)
 }
 
-/// The link group of every interface of ours ("sk"): with the name it says whose an interface is.
+/// The link group of all skein interfaces ("sk"). Together with the name, it identifies an interface as ours.
 pub const LINK_GROUP: u32 = 0x736b;
-/// The protocol number on every route of ours.
+/// The protocol number that marks skein's routes.
 pub const ROUTE_PROTOCOL: u8 = 0x53;
 /// The label of addresses that we put on `lo`.
 pub const LOOPBACK_LABEL: &str = "lo:skein";
-/// The gateway in every pod; no interface carries it, a permanent neighbour entry answers for it.
+/// The gateway address in every pod. No interface has it; a permanent neighbour entry resolves it.
 pub const POD_GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// What VXLAN adds to a packet over IPv4.
+/// The bytes that VXLAN adds to a packet over IPv4.
 pub const VXLAN_OVERHEAD: u32 = 50;
 
 impl LinkName {
-    /// Takes over a name that the kernel or the operator gave.
+    /// Wraps a name that comes from the kernel or the operator.
     pub fn foreign(name: impl Into<String>) -> Self {
         Self(name.into())
     }
@@ -93,7 +93,7 @@ impl LinkName {
         Self("lo".to_owned())
     }
 
-    /// The name as the kernel has it.
+    /// The name as the kernel reports it.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -103,22 +103,22 @@ impl LinkName {
         self.0 == "lo"
     }
 
-    /// Whether a pod's veth may have this name.
+    /// Whether the name has the prefix of pods' veths.
     pub fn is_pod(&self) -> bool {
         self.0.starts_with(POD_LINK_PREFIX)
     }
 
-    /// Whether a VXLAN device of ours may have this name.
+    /// Whether the name has the prefix of skein's VXLAN devices.
     pub fn is_overlay(&self) -> bool {
         self.0.starts_with(OVERLAY_LINK_PREFIX) && !self.is_tunnel()
     }
 
-    /// Whether a WireGuard device of ours may have this name.
+    /// Whether the name has the prefix of skein's WireGuard devices.
     pub fn is_tunnel(&self) -> bool {
         self.0.starts_with(TUNNEL_LINK_PREFIX)
     }
 
-    /// Whether any interface of ours may have this name.
+    /// Whether the name has any of skein's prefixes.
     pub fn is_ours(&self) -> bool {
         self.is_pod() || self.is_overlay() || self.is_tunnel()
     }
@@ -136,7 +136,7 @@ impl fmt::Debug for LinkName {
     }
 }
 
-/// FNV-1a: names must stay the same over releases, so the hash is spelled out here.
+/// FNV-1a. It is implemented here because derived names must stay the same across releases.
 pub(crate) fn fnv64(parts: &[&[u8]]) -> u64 {
     parts.iter().flat_map(|part| part.iter()).fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)

@@ -54,7 +54,7 @@ pub struct Observed {
     pub finds_sockets: bool,
 }
 
-/// The interface under the overlay.
+/// A host interface that can carry the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Underlay {
     pub link: LinkName,

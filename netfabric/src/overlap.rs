@@ -8,7 +8,8 @@ use std::net::Ipv4Addr;
 pub use crate::kernel::host::is_vxlan_port_taken;
 use crate::net::Ipv4Net;
 
-/// Where proposals come from, in this order. Docker's first networks and home routers' subnets come last.
+/// The ranges that proposals are taken from, in order. Docker's default networks and home routers' subnets
+/// come last.
 const PRIVATE: [([u8; 4], [u8; 4]); 5] = [
     ([10, 42, 0, 0], [10, 255, 255, 255]),
     ([172, 24, 0, 0], [172, 31, 255, 255]),

@@ -13,17 +13,17 @@ use crate::kernel::nft;
 use crate::net::{POD_LINK_PREFIX, is_our_link};
 use crate::table::NAME;
 
-/// Three times the interval of a holder's announcements.
+/// How long ARP stays suppressed: three times the interval of a holder's announcements.
 const SILENCE_SECONDS: u32 = 30;
 
-/// Replaces the table, which also ends any silence. Without addresses it is removed.
+/// Replaces the table, which also ends any ARP suppression. If `held` is empty, the table is removed.
 pub fn yield_when_announced(held: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
     let links = getifaddrs()?.filter(|link| !is_our_link(&link.interface_name));
     let own = links.filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
     nft::run_once(&script(held, &own), |_| ()).map_err(io::Error::other)
 }
 
-/// `own` are this machine's hardware addresses: two of its interfaces may hear each other.
+/// `own` lists this node's MAC addresses, because two of its interfaces may receive each other's frames.
 fn script(held: &BTreeSet<Ipv4Addr>, own: &BTreeSet<[u8; 6]>) -> String {
     let remove = format!("add table arp {NAME}\ndelete table arp {NAME}\n");
     if held.is_empty() {

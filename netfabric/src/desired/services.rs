@@ -11,7 +11,7 @@ use super::{Service, ServiceId};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
     all: OrdMap<ServiceId, Arc<Service>>,
-    /// Those with a load balancer address.
+    /// The Services that have a load balancer address.
     balanced: OrdMap<ServiceId, Arc<Service>>,
 }
 
@@ -42,7 +42,7 @@ impl Services {
         self.all.len()
     }
 
-    /// Those with a load balancer address.
+    /// The Services that have a load balancer address.
     pub fn balanced(&self) -> impl Iterator<Item = &Service> {
         self.balanced.values().map(Arc::as_ref)
     }

@@ -8,16 +8,16 @@ use super::custom::CustomRecords;
 use super::records::{Meaning, Records};
 use crate::net::Ipv4Net;
 
-/// A pod whose address does not say everything about its queries.
+/// The DNS settings of a pod that needs more than the defaults for its source address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
-    /// The ranges of all its networks. The first that has a name answers.
+    /// The ranges of all its networks, in lookup order. The first match wins.
     pub networks: Vec<Ipv4Net>,
-    /// Its namespace, if the server applies the search list in its place.
+    /// Its namespace, if the server applies the search list on the client's behalf.
     pub namespace: Option<String>,
     /// Replaces the node's search domains.
     pub search: Option<Vec<String>>,
-    /// Its own aliases for other names, in lower case.
+    /// Per-client aliases (links), as pairs of alias and target in lower case.
     pub links: Vec<(String, String)>,
     pub upstream: Upstream,
 }
@@ -28,7 +28,7 @@ pub enum Upstream {
     /// To the node's servers.
     #[default]
     Node,
-    /// To these servers. With a network namespace they are sent from there, so they reach only what the client does.
+    /// To these servers. If `netns` is set, queries are sent from it, so they reach only what the client can reach.
     Own { servers: Vec<SocketAddr>, netns: Option<PathBuf> },
 }
 
@@ -67,7 +67,8 @@ impl<'a> Scope<'a> {
         self.custom.find(name).or_else(completed).map_or(Meaning::Foreign, Meaning::Known)
     }
 
-    /// The names to ask upstream for before `name` itself. A name with dots may have been meant as absolute.
+    /// The search-domain expansions to query upstream before `name` itself. A name with dots is not expanded,
+    /// because it may be absolute.
     pub(super) fn completions(&self, name: &str) -> Vec<String> {
         let is_short = !name.is_empty() && !name.contains('.');
         let Some(client) = self.client.filter(|client| is_short && client.namespace.is_some()) else {

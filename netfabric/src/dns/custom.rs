@@ -10,7 +10,7 @@ use super::records::{Named, reverse};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CustomRecords {
     exact: BTreeMap<String, Named>,
-    /// By the domain after `*.`.
+    /// Keyed by the domain after `*.`.
     wildcards: BTreeMap<String, Named>,
 }
 
@@ -43,7 +43,8 @@ impl CustomRecords {
         custom
     }
 
-    /// A wildcard stands for one label. Otherwise one below a search domain would capture every outside name.
+    /// A wildcard matches exactly one label. Otherwise a wildcard below a search domain would capture every
+    /// external name.
     pub(super) fn find(&self, name: &str) -> Option<&Named> {
         self.exact.get(name).or_else(|| self.wildcards.get(name.split_once('.')?.1))
     }

@@ -22,7 +22,7 @@ const CACHE_ENTRIES: usize = 4096;
 const LONGEST_SECONDS: u32 = 300;
 /// The maximum time that a negative response is cached.
 const NEGATIVE_SECONDS: u32 = 30;
-/// Queries in flight, each with a socket. Further ones fail at once.
+/// The limit on upstream queries in flight, each of which holds a socket. Excess queries fail immediately.
 static IN_FLIGHT: Quota = Quota::new(512, 2048);
 
 /// An upstream server's response.
@@ -100,7 +100,8 @@ impl Forwarder {
     }
 }
 
-/// Queries a client's own servers in order. Nothing is cached, since their addresses mean something only to it.
+/// Queries a client's own servers in order. Responses are not cached, because the servers are specific to
+/// that client.
 pub async fn ask_own(
     client: IpAddr,
     servers: &[SocketAddr],
@@ -135,7 +136,7 @@ async fn open<T: Send + 'static>(
 }
 
 impl State {
-    /// Those of the longest matching domain, or else the node's.
+    /// The upstream servers for the longest matching domain, or else the node's.
     fn servers(&mut self, name: &str) -> &mut Vec<SocketAddr> {
         let mut parents = std::iter::successors(Some(name), |name| Some(name.split_once('.')?.1));
         let domain = parents.find(|domain| self.domains.contains_key(*domain));
@@ -225,7 +226,7 @@ async fn by_udp(
     loop {
         let length = socket.recv(&mut buffer).await?;
         let Some(reply) = parse_datagram(buffer.get(..length).unwrap_or_default()) else { continue };
-        // Anything else is not the response to this query, whatever its sender.
+        // Ignore a datagram that does not match this query, regardless of its sender.
         if reply.metadata.id == id && reply.queries.first().is_none_or(|asked| asked.name() == query.name()) {
             return Ok(reply);
         }

@@ -18,13 +18,14 @@ use super::HEARTBEAT;
 use super::quota::Quota;
 use super::server::{Handler, Outcome};
 
-/// Unanswered UDP queries. Further ones are dropped before they are parsed.
+/// The limit on unanswered UDP queries. Excess queries are dropped before they are parsed.
 static QUERIES: Quota = Quota::new(1024, 8192);
-/// Further TCP connections are closed at once.
+/// The limit on TCP connections. Excess connections are closed immediately.
 static CONNECTIONS: Quota = Quota::new(256, 2048);
 /// The time for a TCP client to send a whole query, or to receive a whole response.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Datagrams read before any is answered. More than one client's quota, so that a flood is dropped here and not by the kernel.
+/// The number of datagrams read before any is answered. It exceeds one client's quota, so that the quota
+/// drops a flood rather than the kernel.
 const BATCH: usize = 4096;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -45,7 +46,7 @@ pub fn start(
     Ok(tasks)
 }
 
-/// A packet rule records each datagram and drops it, so sending reports an error.
+/// An nftables rule records each heartbeat and drops it, so the send error is expected.
 async fn heartbeat(socket: std::net::UdpSocket, address: SocketAddr) {
     loop {
         let _ = socket.send_to(&[], address);
@@ -66,7 +67,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
         for (query, client, permit) in batch.drain(..) {
             match handler.begin(query, client, Protocol::Udp) {
                 Outcome::Done(None) => {}
-                // A full buffer drops the response, so that one client's link cannot hold up the others.
+                // If the send buffer is full, drop the response, so that one client's link cannot block the others.
                 Outcome::Done(Some(response)) => {
                     _ = SockRef::from(&*socket).send_to(&response, &client.into())
                 }

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 pub struct Quota {
     per_client: usize,
     total: usize,
-    /// In total, and by client.
+    /// The units in use: in total, and per client.
     used: Mutex<(usize, BTreeMap<IpAddr, usize>)>,
 }
 

@@ -77,7 +77,8 @@ pub struct Records {
     apart: Vec<(Ipv4Net, Records)>,
     /// The node's search domains, which its pods append to names.
     search: Vec<String>,
-    /// By address and UID, because a pod that is gone may still be listed with an address that is in use again.
+    /// Keyed by address and pod UID, because a deleted pod may still be listed with an address that has been
+    /// reused.
     clients: BTreeMap<(Ipv4Addr, String), Client>,
     custom: CustomRecords,
     pub(super) is_internal: bool,
@@ -148,7 +149,8 @@ impl Records {
         let version = Named { text: Some(VERSION), ..Named::EMPTY };
         records.names.set(&format!("dns-version.{DOMAIN}"), (Rank::Cluster, version), true);
         for zone in ["svc", "pod"] {
-            // It has no records, but differs from a claim that only reserves the name.
+            // The zone exists without records. `is_ordered` distinguishes it from a claim that only reserves
+            // the name.
             let exists = Named { is_ordered: true, ..Named::EMPTY };
             records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, exists), true);
         }
@@ -188,7 +190,7 @@ impl Records {
         }
     }
 
-    /// The records of the network with this address, or else these.
+    /// The records of the network that contains this address, or else `self`.
     pub fn of_address(&mut self, address: Ipv4Addr) -> &mut Records {
         match self.apart.iter().position(|(range, _)| range.contains(address)) {
             Some(index) => &mut self.apart[index].1,
@@ -206,7 +208,7 @@ impl Records {
         Self { is_internal, ..self }
     }
 
-    /// A client in one of these ranges gets that range's records.
+    /// Adds the records of other networks. A client in one of these ranges gets that range's records.
     pub fn beside(self, apart: Vec<(Ipv4Net, Records)>) -> Self {
         Self { apart, ..self }
     }
@@ -217,7 +219,8 @@ impl Records {
         self.search = search.to_vec();
     }
 
-    /// A single label does not count: `nas.lan` must resolve even if a container is named `nas`.
+    /// Whether `name` is a cluster name with a search domain appended. A single label does not qualify:
+    /// `nas.lan` must resolve even if a container is named `nas`.
     fn is_expanded_cluster_name(&self, name: &str) -> bool {
         let mut bases = self.search.iter().filter_map(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
         bases.any(|base| base.contains('.') && self.names.get(base).is_some())
@@ -226,7 +229,8 @@ impl Records {
                 .any(|(at, _)| name[..at].ends_with('.') && name[at + DOMAIN.len()..].starts_with('.'))
     }
 
-    /// Other clients get the records of their address's network, and the node's upstream servers.
+    /// Sets or clears a pod's DNS settings. A client without any gets the records of its address's network,
+    /// and the node's upstream servers.
     pub fn set_client(&mut self, address: Ipv4Addr, uid: &str, client: Option<Client>) {
         match client {
             Some(client) => self.clients.insert((address, uid.into()), client),

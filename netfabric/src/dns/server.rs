@@ -30,10 +30,10 @@ const TTL_SECONDS: u32 = 5;
 /// The maximum length of a CNAME chain.
 const ALIASES_MAX: usize = 8;
 
-/// Holds a burst from one client, so that the queries of others are not dropped with it.
+/// Large enough for a burst from one client, so that other clients' queries are not dropped with it.
 const UDP_BUFFER: usize = 4 << 20;
 
-/// The response codes that are counted separately. The last count is of all others.
+/// The response codes that are counted separately. The last counter covers all other codes.
 const COUNTED: [ResponseCode; 3] = [ResponseCode::NoError, ResponseCode::NXDomain, ResponseCode::ServFail];
 static RESPONSES: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 
@@ -170,7 +170,7 @@ pub(super) struct Foreign {
     upstream: Upstream,
 }
 
-/// What a message leads to.
+/// The result of handling a message locally.
 pub(super) enum Outcome {
     /// The encoded response, or `None` if the message is not a query.
     Done(Option<Vec<u8>>),
@@ -276,7 +276,7 @@ impl Handler {
     }
 }
 
-/// Clients use the first address, which `turn` selects.
+/// Builds the response for a known name. `turn` rotates the records, because clients use the first address.
 fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, turn: u16) -> Answer {
     let data: Vec<RData> = match query.query_type() {
         // One record type is a sufficient response to ANY (RFC 8482).
@@ -342,7 +342,7 @@ fn start_of_authority() -> Option<RData> {
     DATA.clone()
 }
 
-/// In lower case and without the trailing dot. Only unusual labels take the slow way through escaping.
+/// Formats a name in lower case without the trailing dot. Only unusual labels take the slow path with escaping.
 fn text(name: &Name) -> String {
     let is_plain =
         |label: &[u8]| label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));

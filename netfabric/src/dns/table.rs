@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use super::DOMAIN;
 use super::records::Named;
 
-/// Of those who claim a name, only the ones with the first rank have it.
+/// The priority of a claim to a name, highest first. Only the claims with the highest rank present are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     Cluster,
@@ -20,11 +20,11 @@ pub struct Table(HashMap<String, Entry>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
-    /// Sorted. A claim without records only keeps the name from lower ranks.
+    /// Sorted by rank. A claim without records only reserves the name against lower ranks.
     claims: Vec<(Rank, Named)>,
-    /// Their union, if several have the first rank.
+    /// The union of the top-ranked claims, if there are several.
     merged: Option<Box<Named>>,
-    /// The number of claims with records for names below this one. They make it exist (RFC 8020).
+    /// The number of claims with records for names below this one. If there are any, this name exists (RFC 8020).
     descendants: usize,
 }
 
@@ -84,7 +84,7 @@ fn merge(claims: &[(Rank, Named)]) -> Option<Box<Named>> {
     for (_, named) in claims[1..].iter().take_while(|(rank, _)| rank == best) {
         all.addresses.extend(&named.addresses);
         all.services.extend_from_slice(&named.services);
-        // Pods on a node's network share its address, which is named after one of them.
+        // Pods on the host network share the node's address, whose PTR record names only one of them.
         if *best < Rank::ReadyPod {
             all.pointers.extend_from_slice(&named.pointers);
         }

@@ -10,7 +10,7 @@ use crate::desired::Protocol;
 /// The states of a listening TCP socket and of an unconnected UDP socket in `/proc/net`.
 const LISTEN: &str = "0A";
 const UNCONNECTED: &str = "07";
-/// A UDP socket from here on is usually a client's, and another program may get its port at any time.
+/// A UDP socket at or above this port is usually a client's, and another program may get its port at any time.
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// The listening sockets of these processes in the caller's network namespace.

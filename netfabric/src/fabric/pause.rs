@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The first pause.
+/// The initial back-off.
 const FIRST: Duration = Duration::from_millis(100);
-/// Repeated passes take at most this fraction of the time, however long each is.
+/// Repeated passes take at most `1 / SHARE` of the time, however long each one is.
 const SHARE: u32 = 10;
 
 /// The back-off for one trigger of passes.

@@ -20,7 +20,7 @@ impl AddressChanges {
     /// Returns when an address may have been added or removed since the last call.
     pub async fn next(&self) {
         self.0.ready().await;
-        // Lost notifications are changes too.
+        // A lost notification also counts as a change, so the error is ignored.
         let _ = self.0.drain(|_| {});
     }
 }

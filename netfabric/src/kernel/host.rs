@@ -31,7 +31,7 @@ impl HostNetwork {
 pub fn is_vxlan_port_taken(port: u16) -> io::Result<bool> {
     let links = links::list(&Routing::open()?)?;
     let on_port = links.iter().filter(|link| link.vxlan.as_ref().is_some_and(|vxlan| vxlan.port == port));
-    // VXLAN devices share their socket, so it says nothing about who else uses the port.
+    // VXLAN devices share one socket, so if ours is up, a failed bind does not indicate another user of the port.
     let (ours, foreign): (Vec<_>, Vec<_>) =
         on_port.filter(|link| link.up).partition(|link| is_our_link(&link.name));
     let is_bound = || {

@@ -23,7 +23,7 @@ use isolation::{Isolated, isolate};
 const TIMEOUT_MS: u16 = 30_000;
 /// nft keeps every line in its in-memory history, so the process is replaced after this many bytes.
 const HISTORY_LIMIT: usize = 8 << 20;
-/// After a crash, this many scripts are isolated before the faster way is tried again.
+/// After a crash, this many scripts run in isolation before the faster normal mode is tried again.
 const ISOLATED_SCRIPTS: u64 = 1000;
 
 /// Why a script had no effect.
@@ -64,7 +64,7 @@ pub struct Session {
     scripts: u64,
     /// The number of upcoming scripts that are isolated from other programs' tables.
     isolated: u64,
-    /// The netlink ports of the processes that ran scripts. The port of nft's only socket is its process ID.
+    /// The netlink port IDs of the processes that ran scripts. The port ID of nft's only socket is its process ID.
     ports: BTreeSet<u32>,
 }
 

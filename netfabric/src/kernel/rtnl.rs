@@ -40,7 +40,7 @@ impl Routing {
         Ok(Self { runtime, handle })
     }
 
-    /// Waits for something other than the kernel's responses.
+    /// Runs any other future on this connection's runtime.
     pub fn wait<T>(&self, other: impl Future<Output = T>) -> T {
         self.runtime.block_on(other)
     }

@@ -140,7 +140,7 @@ fn request(
     if is_whole { Ok(found) } else { Err(io::Error::other("the kernel's response cannot be decoded")) }
 }
 
-/// The number that the kernel has assigned to WireGuard's messages.
+/// Looks up WireGuard's generic netlink family ID.
 fn family(socket: &Requester) -> io::Result<u16> {
     let nlas = vec![GenlCtrlAttrs::FamilyName("wireguard".into())];
     let message = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });

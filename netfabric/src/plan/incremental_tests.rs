@@ -1,4 +1,4 @@
-//! Tests that a planner with a history makes the same plans as a new one, and looks only at what has changed.
+//! Tests that an incremental planner makes the same plans as a fresh one, and examines only what has changed.
 
 use std::net::Ipv4Addr;
 

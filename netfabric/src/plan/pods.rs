@@ -9,14 +9,14 @@ use crate::action::Subject;
 use crate::desired::{Desired, LocalPod, Network};
 use crate::net::LinkName;
 
-/// A pod that will be attached, with what follows from it.
+/// A pod that will be attached, with its network and interface name.
 pub struct Pod<'a> {
     pub pod: &'a LocalPod,
     pub network: &'a Network,
     pub link: LinkName,
 }
 
-/// The pods in order of their uids, without those that contradict another or the networks.
+/// The pods sorted by UID, without those that conflict with another pod or with the networks.
 pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
     let mut sorted: Vec<&LocalPod> = desired.pods.iter().collect();
     sorted.sort_by(|a, b| a.uid.cmp(&b.uid));

@@ -23,7 +23,7 @@ pub struct Wanted<'a> {
     /// The elements that the table has within the scope.
     present: BTreeSet<Element>,
     chains: Vec<Chain>,
-    /// The names of further chains, which are known to be installed.
+    /// The names of other required chains, which are known to be installed already.
     kept: BTreeSet<String>,
     elements: BTreeSet<Element>,
 }
@@ -76,7 +76,7 @@ impl<'a> Wanted<'a> {
                 Element::Slot(frontend, slot, endpoint) => {
                     _ = current.entry(*frontend).or_default().insert(*slot, *endpoint)
                 }
-                // A pass over the whole table begins without counts.
+                // In a full pass `counts` starts empty, so there is nothing to decrement.
                 Element::Draw(_, count) => _ = counts.entry(*count).and_modify(|users| *users -= 1),
                 _ => {}
             }

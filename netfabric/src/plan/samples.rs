@@ -82,7 +82,7 @@ pub fn desired() -> Desired {
     }
 }
 
-/// A machine on which nothing of ours is yet.
+/// A host without any skein configuration.
 pub fn empty_machine() -> Observed {
     let underlay = Underlay { link: crate::net::LinkName::foreign("eth0"), mtu: 1500, length: 24 };
     let mut observed = Observed::default();

@@ -21,7 +21,7 @@ const HIGHEST: Endpoint = Endpoint { address: Ipv4Addr::BROADCAST, port: u16::MA
 pub struct History {
     /// The input of the last pass, with its NodePort addresses.
     last: Option<(Desired, BTreeSet<Ipv4Addr>)>,
-    /// The Services that want each frontend, and that have each virtual address.
+    /// Services indexed by the frontends that they claim, and by their virtual addresses.
     claims: Index<Frontend>,
     vips: Index<Ipv4Addr>,
     /// The frontends of host ports and of the cluster itself.
@@ -59,11 +59,11 @@ impl<K: Ord + Copy> Index<K> {
 
 /// The part of the table that one pass plans.
 pub struct Scope<'a> {
-    /// Whatever else the table contains is obsolete.
+    /// Whether the scope is the whole table, so that anything not planned is obsolete.
     pub is_whole: bool,
     pub has_same_policies: bool,
     pub frontends: BTreeSet<Frontend>,
-    /// The Services that want one of these frontends.
+    /// The Services that claim one of these frontends.
     pub claimants: Vec<&'a Service>,
     vips: BTreeSet<Ipv4Addr>,
     /// The Services that have one of these addresses.
@@ -117,7 +117,7 @@ impl Scope<'_> {
         if self.is_whole {
             return all.clone();
         }
-        // They sort before and after the elements of Services.
+        // Node-wide elements sort before and after the elements of Services.
         let is_of_node = |element: &&Element| !element.is_of_one_service();
         let of_node = all.iter().take_while(is_of_node).chain(all.iter().rev().take_while(is_of_node));
         let of_frontends = self.frontends.iter().flat_map(|&one| {

@@ -21,7 +21,7 @@ pub type Frontends<'a> = BTreeMap<Frontend, Target<'a>>;
 
 pub struct Target<'a> {
     pub endpoints: BTreeSet<Endpoint>,
-    /// `None` for a host port or the cluster's own.
+    /// `None` for a host port or a frontend of the cluster itself.
     pub service: Option<&'a Service>,
 }
 

@@ -47,7 +47,8 @@ impl Wanted {
     pub fn settle(&self, mtu: u32, draft: &mut Draft) {
         let Wanted { subject, link, tunnel, .. } = self;
         let device = draft.after.tunnels.get(link).cloned().unwrap_or_default();
-        // With this subject, no other failure keeps a revoked key in place.
+        // Use `Subject::Node`, whose actions are never skipped after a failure, so that a revoked key is
+        // always removed.
         for key in device.peers.keys().filter(|key| !self.peers.contains_key(key)) {
             draft.push(Subject::Node, Action::DeleteTunnelPeer { link: link.clone(), key: *key });
         }

@@ -57,7 +57,7 @@ pub fn chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
     let local_dns = desired.dns.map(|dns| dns.local);
     // Matches where a socket listens.
     let listening = if finds_sockets { "socket transparent 0 " } else { "" };
-    // If no other node can answer, a slow server is better than none.
+    // Without a fallback node, ignore the heartbeat: a slow DNS server is better than none.
     let has_stand_in = desired.peers.iter().any(|peer| peer.serves_dns);
     let alive = if has_stand_in { "ip daddr @dns_alive " } else { "" };
     let fixed = [
@@ -118,7 +118,7 @@ fn apart(networks: &[Network]) -> Vec<Chain> {
             "crossing",
             vec!["ct status dnat return".into(), format!("ip daddr {all} counter name crossed drop")],
         ),
-        // Accepted without translation, it is rejected like an unassigned address.
+        // Accepting the packet skips translation, so it is later rejected like one to an unassigned address.
         plain("guest", vec![format!("ip saddr {all} counter name crossed accept")]),
         plain("admit", vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(first.id)))]),
         plain(&home_chain(None), Vec::new()),
@@ -148,8 +148,9 @@ pub fn draw(count: u16) -> Chain {
     plain(&draw_chain(count), vec![rule])
 }
 
-/// The chain that translates a connection to the endpoint in this slot of its frontend, or else in the first one:
-/// a packet can be delayed after its draw, for example on a preempted virtual CPU, until that slot has been deleted.
+/// The chain that translates a connection to the endpoint in this slot of its frontend, falling back to slot
+/// 0. A packet can be delayed after its slot is selected, for example on a preempted virtual CPU, until that
+/// slot is deleted.
 pub fn slot(slot: u16) -> Chain {
     let rules = std::iter::once(slot).chain((slot > 0).then_some(0)).flat_map(|slot| {
         // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.

@@ -11,10 +11,10 @@ use crate::desired::{Endpoint, NetworkId, Protocol};
 use crate::net::LinkName;
 use crate::observed::{Frontend, Table};
 
-/// What is not understood in the table.
+/// The marker for table content that cannot be parsed.
 const UNREADABLE: &str = "unreadable";
 
-/// The items of a listing in nft's JSON; `None` when the text is not such JSON.
+/// The items of an nft JSON listing, or `None` if the text is not one.
 pub fn items(json: &str) -> Option<Vec<Value>> {
     let mut document: Value = serde_json::from_str(json).ok()?;
     match document.get_mut("nftables").map(Value::take) {
@@ -23,7 +23,7 @@ pub fn items(json: &str) -> Option<Vec<Value>> {
     }
 }
 
-/// Our table among the items of a listing.
+/// Extracts skein's table from the items of a listing.
 pub fn parse(items: &[Value]) -> Option<Table> {
     let mut table = Table::default();
     let mut present = false;
@@ -64,7 +64,7 @@ fn read_rule(table: &mut Table, body: &Value) {
 
 fn read_elements(table: &mut Table, body: &Value) {
     let set = text(body, "name").unwrap_or_default();
-    // Packets fill these sets, not plans.
+    // These sets are filled by packets, not by plans.
     let Some(elements) =
         body.get("elem").and_then(Value::as_array).filter(|_| !matches!(set, "clients" | "dns_alive"))
     else {
@@ -79,7 +79,7 @@ fn read_elements(table: &mut Table, body: &Value) {
 }
 
 fn read_element(set: &str, element: &Value) -> Option<Element> {
-    // Elements of maps are pairs; a verdict map's value is an object of its own kind.
+    // Map elements are key-value pairs. In a verdict map, the value is a verdict object.
     let (key, value) = match element.as_array().map(Vec::as_slice) {
         Some([key, value]) => (key, Some(value)),
         _ => (element, None),

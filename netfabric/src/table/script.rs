@@ -30,7 +30,7 @@ pub fn render(transaction: &Transaction) -> String {
     commands.join("; ")
 }
 
-/// `add` before `delete` makes the deletion succeed also when the table is not there.
+/// `add` before `delete` makes the deletion succeed even if the table does not exist.
 fn recreate() -> impl Iterator<Item = String> {
     let begin = [
         format!("add table inet {NAME}"),

@@ -33,7 +33,7 @@ impl Netns {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()))
     }
 
-    /// Runs something on a thread inside.
+    /// Runs `work` on a thread inside the namespace.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.spawn(work).join().unwrap()
     }
@@ -54,7 +54,7 @@ impl Netns {
         self.run(move || Command::new("sh").args(["-ec", &script]).output().unwrap())
     }
 
-    /// Runs a script that must succeed and gives its output.
+    /// Runs a script that must succeed, and returns its output.
     pub fn sh(&self, script: &str) -> String {
         let output = self.try_sh(script);
         let errors = String::from_utf8_lossy(&output.stderr);
@@ -62,7 +62,7 @@ impl Netns {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Connects and reads what the server says.
+    /// Connects and reads the server's greeting.
     pub fn tcp(&self, to: &str) -> io::Result<String> {
         let to: SocketAddr = to.parse().unwrap();
         self.run(move || tcp(to, Duration::from_secs(2)))
@@ -82,7 +82,7 @@ impl Netns {
         self.try_sh(&format!("ping -n -c1 -W1 -M do -s {payload} {to}")).status.success()
     }
 
-    /// Serves TCP and UDP: says `name` and the client's address.
+    /// Serves TCP and UDP, responding with `name` and the client's address.
     pub fn serve(&self, name: &str, port: u16) {
         let (tcp, udp) = self.run(move || {
             let all = (Ipv4Addr::UNSPECIFIED, port);
@@ -105,7 +105,7 @@ impl Netns {
     }
 }
 
-/// The greeting, then an echo for as long as the client wants.
+/// Sends the greeting, then echoes until the client disconnects.
 fn converse(stream: &mut TcpStream, said: &str) {
     let from = stream.peer_addr().map(|from| from.ip().to_string()).unwrap_or_default();
     let _ = stream.write_all(format!("{said} {from}\n").as_bytes());
@@ -177,7 +177,7 @@ impl Node {
         pod
     }
 
-    /// The same, with a server on port 8080 that says the pod's uid.
+    /// Like `pod`, with a server on port 8080 that responds with the pod's UID.
     pub fn serving_pod(&mut self) -> Pod {
         let pod = self.pod();
         pod.netns.serve(&pod.uid, 8080);
@@ -190,7 +190,7 @@ impl Node {
     }
 }
 
-/// A bridge, nodes on it, and what is outside of the cluster.
+/// A bridge with nodes and an external host.
 pub struct World {
     pub bridge: Netns,
     pub outside: Netns,
@@ -203,7 +203,7 @@ pub const OUTSIDE: &str = "203.0.113.9";
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 43, 1, 1);
 
 impl World {
-    /// Namespaces only.
+    /// Creates only the namespaces, without fabrics or pods.
     pub fn bare(count: u8) -> Self {
         let bridge = Netns::new();
         bridge.sh("ip link add br0 type bridge; ip link set br0 up");
@@ -288,7 +288,7 @@ impl World {
         }
     }
 
-    /// Replaces the service `web` at `VIP`, port 80 over TCP and UDP, node port 30080, by one with these endpoints.
+    /// Sets the endpoints of the Service `web` at `VIP`, with port 80 over TCP and UDP and NodePort 30080.
     pub fn web(&mut self, endpoints: &[Ipv4Addr]) {
         self.services.retain(|service| service.vip != VIP);
         let endpoints: Vec<Endpoint> =

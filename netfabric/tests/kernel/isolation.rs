@@ -49,7 +49,7 @@ async fn a_pod_cannot_pretend() {
     let spoofed = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
     assert!(!spoofed.contains("packets 0"), "{spoofed}");
     assert!(liar.netns.pings(far, 56), "with its own address it is heard");
-    // Masqueraded, its VXLAN would come from a member's address.
+    // After masquerading, the pod's VXLAN packets would appear to come from a node.
     let peer = world.nodes[1].underlay();
     liar.netns
         .sh(&format!("echo x > /dev/udp/{peer}/4789 2>/dev/null || bash -c 'echo x > /dev/udp/{peer}/4789'"));

@@ -52,7 +52,7 @@ fn send(pod: &Pod, packet: &[u8]) {
     send_frame(pod, Mac::GATEWAY, Mac::of_pod(pod.address), IPV4, packet);
 }
 
-/// Sends one datagram in each way, with the way's name as its text.
+/// Sends one datagram by each method, with the method's name as its payload.
 fn send_in_all_ways(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
     let packet = datagram(from, to, "raw IP");
     pod.netns.run(move || {
@@ -79,7 +79,7 @@ fn bind(netns: &Netns, port: u16) -> UdpSocket {
     socket
 }
 
-/// What a socket receives before a last datagram, which `witness` sends to it at `address`.
+/// The datagrams that `socket` receives before an end marker, which `witness` sends to it at `address`.
 fn received(socket: &UdpSocket, witness: &Netns, address: Ipv4Addr) -> Vec<String> {
     bind(witness, 0).send_to(b"end", (address, socket.local_addr().unwrap().port())).unwrap();
     let next = || {

@@ -27,7 +27,7 @@ pub struct LinkInfo {
     pub group: u32,
     pub veth: bool,
     pub wireguard: bool,
-    /// The other end of a veth, or the interface that a VLAN or macvlan is on.
+    /// The other end of a veth, or the parent interface of a VLAN or macvlan.
     pub peer: Option<u32>,
     /// The bond or bridge that it is a port of.
     pub controller: Option<u32>,

@@ -114,7 +114,7 @@ proptest! {
         prop_assert_eq!(observed, settled(to));
     }
 
-    /// After a reboot or a deleted device, also if the rules or the device cannot be created.
+    /// Covers recovery from a reboot or a deleted device, even if the rules or the device cannot be created.
     #[test]
     fn no_step_exposes_traffic_once_clear_text_is_refused(
         phase in ON..=6,

@@ -37,7 +37,7 @@ pub use self_check::{CHALLENGES, SelfCheckError, self_check};
 const ACCOUNT: &str = "account.json";
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
-/// The requests of one attempt to obtain a certificate. After the CA has asked it to slow down, it sends no more.
+/// The requests of one attempt to obtain a certificate. Once the CA rate-limits it, no further requests are made.
 #[derive(Clone)]
 pub struct Session {
     http: Http,
@@ -134,7 +134,7 @@ impl Account {
     }
 
     /// Returns the data of a TLS Secret. `replaces` is the ARI identifier of the current certificate, and
-    /// `publish` makes every node answer a token with its proof.
+    /// `publish` makes every node serve the key authorization for a challenge token.
     pub async fn order<F>(
         &self,
         names: &BTreeSet<String>,

@@ -9,15 +9,15 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
-/// What has become of a body so far.
+/// The progress of a request body.
 #[derive(Default)]
 pub struct Progress {
     pub bytes: AtomicU64,
-    /// What its client has done wrong.
+    /// The error status, if the body was malformed or too large.
     pub fault: OnceLock<StatusCode>,
 }
 
-/// By default an empty one.
+/// A request body. The default is empty.
 #[derive(Default)]
 pub struct Upload {
     source: Option<(Incoming, Arc<Progress>)>,
@@ -25,7 +25,8 @@ pub struct Upload {
     is_http2: bool,
 }
 
-/// Some clients of HTTP/2 lose an early answer if their stream is reset: they are heard out for a while.
+/// Drains an unfinished HTTP/2 body for a while, because some clients lose an early response if the stream is
+/// reset.
 impl Drop for Upload {
     fn drop(&mut self) {
         if let Some((mut body, _)) =
@@ -44,7 +45,7 @@ impl Upload {
         Upload { source: (!body.is_end_stream()).then(|| (body, Arc::default())), limit: u64::MAX, is_http2 }
     }
 
-    /// None for an empty one.
+    /// `None` for an empty body.
     pub fn progress(&self) -> Option<Arc<Progress>> {
         self.source.as_ref().map(|(_, progress)| progress.clone())
     }

@@ -10,7 +10,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// For names that have none: a browser's warning says more than a failed handshake.
+/// The fallback certificate for hosts without one. A browser warning is more informative than a failed handshake.
 pub static STAND_IN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     let (key, mut fields) = (rcgen::KeyPair::generate().ok()?, rcgen::CertificateParams::default());
     fields.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
@@ -41,7 +41,7 @@ fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
         Err(rustls::Error::InconsistentKeys(_)) => {
             Err("tls.key does not match the first certificate in tls.crt".into())
         }
-        // What else is odd, such as version 1, is for clients to judge.
+        // Other oddities, such as an X.509 version 1 certificate, are left for clients to accept or reject.
         _ => Ok(Arc::new(pair)),
     }
 }

@@ -24,12 +24,12 @@ use tokio::time::{Instant, timeout};
 use crate::clock;
 pub use requests::{InFlight, Requests, Streams, Tracked, UNREAD};
 
-/// How long a connection must be idle before it yields to a client that has about as many connections.
+/// How long a connection must be idle before it can be closed for a client with about as many connections.
 const MIN_IDLE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
 /// How many of a client's oldest connections are compared to find an idle one.
 const SAMPLE: usize = 256;
-/// How many of the heaviest addresses are searched for an idle connection.
+/// How many of the addresses with the most connections are searched for an idle one.
 const ADDRESSES: usize = 8;
 
 static ARE_LIMITED: AtomicBool = AtomicBool::new(true);
@@ -59,7 +59,7 @@ struct Table {
 struct Socket {
     stream: TcpStream,
     opened: Instant,
-    /// When data last moved, in milliseconds since `opened`.
+    /// The time of the last read or write, in milliseconds since `opened`.
     active_ms: AtomicU64,
     requests: Requests,
 }
@@ -90,7 +90,8 @@ impl Table {
         }
     }
 
-    /// The idlest among an address's oldest connections with, or without, a request in flight.
+    /// The longest-idle of an address's oldest connections. `is_busy` selects those with or without a request
+    /// in flight.
     fn idlest(&self, address: IpAddr, is_busy: bool) -> Option<(IpAddr, u64, &Socket)> {
         let all = self.by_address.get(&address)?.iter();
         let oldest = all.filter(|(_, socket)| socket.requests.is_busy() == is_busy).take(SAMPLE);
@@ -119,8 +120,8 @@ impl Clients {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes one of `slots` for a new connection from `address`. None if no slot can fairly be freed: to wait for
-    /// one would hold up the other clients behind it in the accept queue.
+    /// Takes one of `slots` for a new connection from `address`. Returns `None` if no slot can fairly be
+    /// freed, because waiting would block the other clients in the accept queue.
     pub async fn slot(&self, slots: &Arc<Semaphore>, address: IpAddr) -> Option<OwnedSemaphorePermit> {
         loop {
             if slots.available_permits() == 0 && are_limited() {
@@ -156,7 +157,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Counts the connection for the client that a load balancer has reported. An IPv6 client has a whole /64.
+    /// Attributes the connection to the client that a load balancer has reported. IPv6 clients are grouped by /64.
     pub fn reassign(&mut self, client: IpAddr) {
         let address = match client {
             IpAddr::V4(_) => client,
@@ -184,7 +185,7 @@ impl Connection {
         &self.0.stream
     }
 
-    /// Where its server must count its requests, to protect them from shedding.
+    /// The counter in which the server must record this connection's requests, to protect them from shedding.
     pub fn requests(&self) -> Requests {
         self.0.requests.clone()
     }
@@ -213,7 +214,8 @@ impl AsyncRead for Connection {
     }
 }
 
-/// A short read has emptied the socket. Telling tokio so saves the system call that would find nothing.
+/// A short read means that the socket is drained. Reporting that to tokio saves a system call that would
+/// return nothing.
 fn read(tcp: &TcpStream, to: &mut ReadBuf<'_>) -> io::Result<usize> {
     let (room, mut short) = (to.remaining(), None);
     let result = tcp.try_io(Interest::READABLE, || {

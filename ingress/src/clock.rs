@@ -14,7 +14,7 @@ pub fn random_bytes() -> Option<[u8; 16]> {
     ring::rand::generate(&ring::rand::SystemRandom::new()).ok().map(ring::rand::Random::expose)
 }
 
-/// It ends with its connection.
+/// Spawns a detached task, which must end when its connection does.
 pub fn spawn(task: impl Future<Output: Send> + Send + 'static) {
     tokio::spawn(task);
 }

@@ -14,16 +14,17 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// Of a request's head, and so of any line.
+/// The size limit for a request's head, and therefore for any single line.
 pub const LONGEST_HEAD: usize = 64 << 10;
-/// How long a client that still sends is heard out: a close before that would take our answer with it.
+/// How long input is drained before a close (lingering close). Closing with unread input could discard the
+/// response.
 pub const LINGER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Place {
     #[default]
     Between,
-    /// With what a header has said of the body.
+    /// In the request head, with the body length that its headers have declared so far.
     Head(Option<Length>),
     Body(u64),
     ChunkSize,
@@ -46,7 +47,7 @@ pub struct Framing {
 }
 
 impl Framing {
-    /// Takes the next bytes. Answers how many of them are right.
+    /// Consumes the next bytes of the stream. Returns how many of them are valid.
     pub fn take(&mut self, bytes: &[u8]) -> usize {
         let mut at = 0;
         while at < bytes.len() {
@@ -116,15 +117,15 @@ fn number(digits: &[u8], radix: u32) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(digits).ok().filter(|text| !text.starts_with('+'))?, radix).ok()
 }
 
-/// What a connection and its requests tell each other.
+/// Flags shared between a connection and its requests.
 #[derive(Default)]
 pub struct Signs {
     pub is_broken: AtomicBool,
-    /// It speaks another protocol from here on.
+    /// The connection has switched protocols, so framing is no longer checked.
     pub is_upgraded: AtomicBool,
 }
 
-/// A client's connection, read strictly.
+/// A client connection whose request framing is validated as it is read.
 pub struct Strict<S> {
     stream: S,
     framing: Framing,
@@ -152,7 +153,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
             new[right..].fill(0);
             if self.framing.place == Place::Broken {
                 self.signs.is_broken.store(true, Relaxed);
-                // hyper looks at a head again only when it seems to be whole.
+                // Append a blank line, because hyper parses a head again only once it appears complete.
                 buffer.put_slice(
                     &b"\r\n\r\n"
                         [..buffer.remaining().min(4).min(4 * (buffer.filled().len() - before - right))],

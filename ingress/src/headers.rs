@@ -20,7 +20,7 @@ static PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 static PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
-/// The other end of a connection.
+/// The client of a connection.
 pub struct Client {
     pub origin: Origin,
     pub signs: Arc<Signs>,
@@ -28,7 +28,7 @@ pub struct Client {
     pub _entry: crate::clients::Entry,
 }
 
-/// Takes out what is about one connection only (RFC 9110, 7.6.1), and what else `goes`.
+/// Removes hop-by-hop headers (RFC 9110, 7.6.1), and those for which `goes` returns true.
 pub fn end_to_end(headers: &mut HeaderMap, goes: impl Fn(&str) -> bool) {
     let lines = headers.get_all(CONNECTION);
     let named: Vec<&[u8]> =
@@ -44,7 +44,7 @@ pub fn end_to_end(headers: &mut HeaderMap, goes: impl Fn(&str) -> bool) {
     gone.iter().for_each(|name| drop(headers.remove(name)));
 }
 
-/// CGI reads `_` as `-`, and makes `Proxy` the variable that names a proxy.
+/// Whether a client's header must be removed. CGI treats `_` as `-`, and turns `Proxy` into `HTTP_PROXY`.
 fn is_ours_to_say(name: &str) -> bool {
     if name.contains('_') {
         return is_ours_to_say(&name.replace('_', "-"));
@@ -52,23 +52,23 @@ fn is_ours_to_say(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "x-real-ip" | "forwarded" | "proxy" | "expect")
 }
 
-/// The lines of a repeated header as one. `None` if it is not repeated.
+/// Joins the values of a repeated header. `None` if it is not repeated.
 fn joined(headers: &HeaderMap, name: &HeaderName, separator: &[u8]) -> Option<HeaderValue> {
     let lines: Vec<&[u8]> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
     (lines.len() > 1).then(|| HeaderValue::from_bytes(&lines.join(separator)).ok()).flatten()
 }
 
-/// Makes a client's headers those for a backend. `Upgrade` is among them if it is passed on.
+/// Rewrites a client's headers for the backend. `Upgrade` is kept only if the upgrade is allowed.
 pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, settings: &Settings) {
     let headers = &mut head.headers;
-    // Within HTTP/2 to the backend a client could ask for any path.
+    // After an upgrade to HTTP/2, a client could request any path from the backend and bypass routing.
     let is_harmless =
         |to: &&HeaderValue| !to.as_bytes().windows(2).any(|pair| pair.eq_ignore_ascii_case(b"h2"));
     let upgrade =
         headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
     let trailers = headers.get(TE).filter(|te| *te == "trailers").cloned();
     let claimed = joined(headers, &FOR, b", ").or_else(|| headers.get(&FOR).cloned());
-    // HTTP/2 may split what HTTP/1 wants in one line.
+    // HTTP/2 may split `Cookie` into several fields, but HTTP/1 requires one.
     let cookie = joined(headers, &COOKIE, b"; ");
     end_to_end(headers, is_ours_to_say);
     headers.reserve(6);

@@ -26,15 +26,16 @@ use crate::proxy::Proxy;
 use crate::proxy_protocol::{self, HeaderError};
 use crate::upstream::KEEPALIVE;
 
-/// For the handshake, for the next request, and for taking a piece of an answer. Longer than balancers in front keep theirs.
+/// The timeout for the handshake, for the next request, and for accepting response data. It exceeds the idle
+/// timeouts of load balancers in front.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(75);
-/// After a connection that could not be taken.
+/// The delay after a failed `accept`.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The HTTP and HTTPS ports share their slots, so a connection to one may displace a connection to the other.
 static CLIENTS: LazyLock<Clients> = LazyLock::new(Clients::default);
 
-/// Takes a port. Connections inherit its options.
+/// Opens a listening socket. Accepted connections inherit its options.
 pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
     socket.set_reuse_address(true)?;
@@ -46,7 +47,7 @@ pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Serves a port until this is dropped; connections that are open then go on.
+/// Serves a listener until the future is dropped. Open connections continue after that.
 pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: bool) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     let tls = has_tls.then(|| acceptor(proxy.clone())).transpose().map_err(io::Error::other)?;
@@ -71,7 +72,7 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
             }
             let origin = Origin::of_connection(peer.ip(), has_tls, header);
             let client = Arc::new(Client { origin, signs: Arc::default(), _place, _entry: entry });
-            // Boxed separately, so that a plain connection does not pay for the state of TLS.
+            // Boxed separately, so that a plain connection does not allocate the TLS state.
             let _ = match tls {
                 Some(tls) => Box::pin(secure(proxy, client, stream, tls)).await,
                 None => Box::pin(plain(proxy, client, stream)).await,

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::clock;
 
 const MOST_WAITING: usize = 16 << 20;
-/// nginx' status for a client that left before its answer.
+/// nginx's status code for a client that disconnected before the response.
 const LEFT: u16 = 499;
 
 #[derive(Default)]
@@ -25,12 +25,12 @@ pub struct Log {
 #[derive(Default)]
 struct Waiting {
     lines: Vec<u8>,
-    /// The time of the first of them, which counts for all.
+    /// The time of the first pending line, which is used for all of them.
     time: String,
 }
 
 impl Log {
-    /// The lines since the last call, once there are any.
+    /// Waits for new lines, and returns all those since the last call.
     pub async fn take(&self) -> Vec<u8> {
         self.written.notified().await;
         std::mem::take(&mut self.waiting().lines)
@@ -41,7 +41,7 @@ impl Log {
     }
 }
 
-/// Written when it is dropped: with the answer's end, or the client's leaving.
+/// One request's log line. It is written on drop, when the response ends or the client disconnects.
 pub struct Entry {
     log: Arc<Log>,
     began: Instant,

@@ -12,7 +12,7 @@ use crate::target;
 #[derive(Clone)]
 pub struct Origin {
     pub address: IpAddr,
-    /// The same as text.
+    /// `address` as a header value.
     pub address_text: HeaderValue,
     pub is_https: bool,
     port: Option<u16>,

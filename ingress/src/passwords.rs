@@ -22,14 +22,14 @@ const HIGHEST_COST: u32 = 17;
 static HASHING: Semaphore = Semaphore::const_new(1);
 
 pub struct Users {
-    /// By name: the hash, and a quick one of the password that was found to fit it.
+    /// By username: the password hash, and a fast digest of the password once it has been verified.
     known: HashMap<Vec<u8>, (String, OnceLock<Vec<u8>>)>,
     /// For `WWW-Authenticate`.
     pub challenge: HeaderValue,
 }
 
 impl Users {
-    /// Of the file under `auth`, or of a map from names to hashes.
+    /// Reads the `htpasswd` file under the key `auth` or, with `is_map`, one hash per key.
     pub fn of(secret: &Object, is_map: bool, realm: &str) -> Result<Users, String> {
         let text = |key: &str| content(secret, key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         let names = secret.0["data"].as_object().into_iter().flat_map(|data| data.keys());
@@ -57,7 +57,7 @@ impl Users {
         Ok(Users { known: known.collect::<Result<_, _>>()?, challenge })
     }
 
-    /// Something, if the header names a user with the right password.
+    /// Returns `Some` if the header has a valid username and password.
     pub async fn admit(&self, authorization: Option<&HeaderValue>) -> Option<()> {
         let (scheme, encoded) = authorization?.to_str().ok()?.split_once(' ')?;
         let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
@@ -74,7 +74,7 @@ impl Users {
 }
 
 fn fits(password: &[u8], hash: &str) -> bool {
-    // By their digests: the time of a comparison tells nothing then.
+    // Compare digests first, so that the timing reveals nothing about the hash.
     let same = |one: &str, other: &str| Md5::digest(one) == Md5::digest(other) && one == other;
     if let Some((salt, sum)) = hash.strip_prefix("$apr1$").and_then(|rest| rest.split_once('$')) {
         return same(&apr1(password, salt.as_bytes()), sum);
@@ -88,7 +88,7 @@ fn fits(password: &[u8], hash: &str) -> bool {
 /// Apache's variant of MD5-crypt, the default of `htpasswd`.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    /// The bytes of the sum, from the highest of the number that is written.
+    /// The order of the digest's bytes in the encoded number, most significant first.
     const ORDER: [usize; 16] = [11, 4, 10, 5, 3, 9, 15, 2, 8, 14, 1, 7, 13, 0, 6, 12];
     let length = password.len();
     let mut seed = [password, b"$apr1$", salt].concat();

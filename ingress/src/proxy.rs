@@ -36,7 +36,7 @@ use answer::{Download, Source, own};
 
 const BAD: StatusCode = StatusCode::BAD_REQUEST;
 
-/// Finds the answer to a token of ACME.
+/// Looks up the response for an ACME challenge token.
 pub type Challenges =
     Box<dyn Fn(&str) -> Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>> + Send + Sync>;
 
@@ -49,7 +49,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// One without routes, for at most so many clients at once.
+    /// Creates a proxy without routes, limited to `clients` concurrent connections.
     pub fn new(dialer: Dialer, challenges: Challenges, clients: usize) -> Proxy {
         Proxy {
             table: Default::default(),
@@ -60,7 +60,7 @@ impl Proxy {
         }
     }
 
-    /// Replaces groups of routes in one step. Each comes with the endpoints of its backends, and no two share a host.
+    /// Replaces groups of routes atomically. Each comes with its backends' endpoints, and no two may share a host.
     pub fn update(&self, removed: &[Arc<Routes>], added: Vec<(Arc<Routes>, Vec<Endpoints>)>) {
         self.table_mut().update(removed, added);
     }
@@ -80,17 +80,17 @@ impl Proxy {
         format!("{route:?} {} {:?}", selected.has_tls(), selected.certificate().map(|pair| pair.cert.clone()))
     }
 
-    /// Requests that wait for these addresses wait no more.
+    /// Sets the pod address blocks of dead nodes. Requests waiting for a response from them are aborted.
     pub fn set_dead(&self, blocks: Vec<api::prefix::Ipv4Net>) {
         self.dialer.dead.send_replace(blocks);
     }
 
-    /// The access log's lines since the last call, once there are any.
+    /// Waits for new access log lines, and returns all those since the last call.
     pub async fn logged(&self) -> Vec<u8> {
         self.log.take().await
     }
 
-    /// Lets go of idle connections to backends.
+    /// Closes backend connections that have been idle for too long.
     pub fn sweep(&self) {
         let endpoints = self.table_mut().live_endpoints();
         endpoints.iter().for_each(|endpoint| endpoint.sweep());
@@ -205,7 +205,7 @@ impl Proxy {
     }
 }
 
-/// `secure` is the host, if it is to be asked by HTTPS.
+/// The redirect for a request, if any. `secure` is the host if the request must be redirected to HTTPS.
 fn redirection(settings: &Settings, secure: Option<&str>, uri: &Uri) -> Option<(StatusCode, HeaderValue)> {
     match (secure, &settings.moved) {
         (Some(host), _) => Some((
@@ -223,7 +223,7 @@ fn redirection(settings: &Settings, secure: Option<&str>, uri: &Uri) -> Option<(
     }
 }
 
-/// The request in the backend's version of HTTP.
+/// Converts the request to the backend's HTTP version.
 fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<Upload>> {
     let mut uri = Uri::builder().path_and_query(head.uri.path_and_query()?.clone());
     if protocol.http2 {
@@ -237,7 +237,7 @@ fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<U
     Some(Request::from_parts(head, body))
 }
 
-/// The client keeps its place meanwhile.
+/// Relays an upgraded connection. `_client` holds the client's connection slot until it ends.
 async fn tunnel(near: OnUpgrade, far: OnUpgrade, _client: Arc<Client>) {
     if let (Ok(near), Ok(far)) = (near.await, far.await) {
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(near), &mut TokioIo::new(far)).await;

@@ -12,7 +12,7 @@ pub const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V1_MAX_BYTES: usize = 107;
 const V2_MAX_BYTES: usize = 4096;
-/// The time for the whole header. It allows for a TCP retransmission.
+/// The timeout for the whole header. It allows for a TCP retransmission.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The version 2 extension that describes the client's TLS connection.
 const TLV_SSL: u8 = 0x20;

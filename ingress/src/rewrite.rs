@@ -12,7 +12,7 @@ const NOT_IN_PATHS: &AsciiSet =
 const VARIABLES: [&str; 8] =
     ["args", "host", "http_host", "is_args", "query_string", "request_uri", "scheme", "uri"];
 
-/// What a target can refer to.
+/// The request data that a target's variables can refer to.
 pub struct Request<'a> {
     pub uri: &'a Uri,
     pub authority: &'a HeaderValue,

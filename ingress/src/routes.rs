@@ -67,7 +67,7 @@ pub struct Routes {
     pub(crate) defaults: HashMap<String, Route>,
     /// The hosts with a path that is a regular expression.
     regex_hosts: HashSet<String>,
-    /// A host may be listed and have none.
+    /// `None` for a host that is listed under `tls` but has no usable certificate.
     pub(crate) certificates: HashMap<String, Option<Arc<CertifiedKey>>>,
     pub backends: Vec<Backend>,
 }
@@ -80,7 +80,7 @@ impl Routes {
             .filter_map(|(host, pair)| Some((host.as_str(), pair.as_ref()?.cert.first()?)))
     }
 
-    /// The keys of all hosts that it has anything for, some of them repeatedly.
+    /// The keys of all hosts with a path, a default backend or a TLS entry. Keys may repeat.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &String> {
         self.paths.keys().chain(self.defaults.keys()).chain(self.certificates.keys())
     }

@@ -12,19 +12,19 @@ use hyper::header::HeaderValue;
 
 use crate::passwords::Users;
 
-/// As nginx' controller has them.
+/// The default timeouts, the same as in ingress-nginx.
 const CONNECT: Duration = Duration::from_secs(5);
 const ANSWER: Duration = Duration::from_secs(60);
 
 const RANGES: &str = "CIDR ranges such as 192.0.2.0/24,198.51.100.7";
 
-/// The one variable of nginx that we have: the request's path and query.
+/// The only nginx variable supported in a permanent redirect: the request's path and query.
 pub const REQUEST_URI: &str = "$request_uri";
 
-/// Finds a Secret by namespace and name, or says why not.
+/// Looks up a Secret by namespace and name, or returns an error message.
 pub type Secrets<'a> = dyn FnMut(&str, &str) -> Result<Object, String> + 'a;
 
-/// What a backend speaks.
+/// The protocol of a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Protocol {
     pub tls: bool,
@@ -32,7 +32,7 @@ pub struct Protocol {
 }
 
 impl Protocol {
-    /// By the annotation's word, or a service's `appProtocol`.
+    /// Parses the `backend-protocol` annotation or a Service's `appProtocol`.
     pub fn named(name: &str) -> Option<Protocol> {
         let (tls, http2) = match name.to_ascii_lowercase().trim_start_matches("kubernetes.io/") {
             "http" | "ws" => (false, false),
@@ -48,7 +48,7 @@ impl Protocol {
 pub struct Settings {
     pub rewrite: Option<String>,
     pub protocol: Option<Protocol>,
-    /// Whether plain requests are sent to HTTPS; none: where their host is listed under `tls`.
+    /// Whether HTTP is redirected to HTTPS. With `None`, it is if the host is listed under `tls`.
     pub redirects: Option<bool>,
     pub app_root: Option<HeaderValue>,
     pub moved: Option<String>,
@@ -56,9 +56,9 @@ pub struct Settings {
     pub prefix: Option<HeaderValue>,
     pub body_bytes: u64,
     pub connect: Duration,
-    /// How long a backend may neither take a piece of the request nor begin its answer.
+    /// The timeout for a backend that neither accepts request data nor starts its response.
     pub answer: Duration,
-    /// How long it may be silent within its answer.
+    /// The timeout between two chunks of the backend's response.
     pub silence: Option<Duration>,
     /// A client must be in each of these lists.
     allowed: Vec<Ranges>,

@@ -30,7 +30,7 @@ use crate::certificates::{self, content};
 
 /// The annotation of a Secret with the [`spec_digest`] that its certificate was issued for.
 pub const SPEC_DIGEST: &str = "skein.dev/certificate-spec";
-/// Clients with slow clocks accept a new certificate too.
+/// Certificates are backdated by this much, so that clients with slow clocks accept them.
 const BACKDATED_S: i64 = 300;
 const ALGORITHMS: [(SignatureScheme, &SignatureAlgorithm); 4] = [
     (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
@@ -285,7 +285,7 @@ fn add_usage(params: &mut CertificateParams, name: &str) {
         _ => return,
     };
     params.key_usages.push(usage);
-    // The keys are elliptic, so a TLS server needs this where an RSA key could encipher.
+    // The keys are elliptic-curve keys, so a TLS server needs to sign where an RSA key could encipher.
     if usage == Usage::KeyEncipherment {
         params.key_usages.push(Usage::DigitalSignature);
     }

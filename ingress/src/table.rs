@@ -1,5 +1,5 @@
-//! What the proxy routes by. Ingresses that share no host cannot affect each other, so the table consists of groups
-//! that are replaced one by one. A request keeps the groups that it started with.
+//! The proxy's routing table. Ingresses that share no host cannot affect each other, so the table consists of
+//! groups that are replaced independently. A request keeps the groups that it started with.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +17,7 @@ use crate::upstream::{Address, Endpoint, Endpoints};
 
 pub struct Group {
     routes: Arc<Routes>,
-    /// One for each of their backends.
+    /// One pool for each backend of `routes`.
     pub pools: Vec<Pool>,
 }
 

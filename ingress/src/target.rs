@@ -8,7 +8,7 @@ use hyper::header::{HOST, HeaderValue};
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 
-/// The host with its port, as the client wrote it. None: it names two, or none where it must.
+/// The host and port as the client sent them. `None` if they are invalid, ambiguous, or missing where required.
 pub fn authority(head: &Parts) -> Option<HeaderValue> {
     let mut headers = head.headers.get_all(HOST).iter();
     let said = match (head.uri.authority(), headers.next(), headers.next()) {
@@ -28,7 +28,7 @@ pub fn is_authority(value: &HeaderValue) -> bool {
     value.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(byte))
 }
 
-/// Without port and final dot, in lower case.
+/// The host name in lower case, without port and trailing dot.
 pub fn host(authority: &HeaderValue) -> Cow<'_, str> {
     let name = authority.to_str().unwrap_or("").split(':').next().unwrap_or("").trim_end_matches('.');
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
@@ -38,12 +38,13 @@ pub fn host(authority: &HeaderValue) -> Cow<'_, str> {
     }
 }
 
-/// The keys under which a host may be listed: its name, its wildcard without the star, and no name.
+/// The keys under which a host may be listed: its name, its wildcard without the `*`, and the empty catch-all key.
 pub fn host_keys(host: &str) -> [Option<&str>; 3] {
     [Some(host).filter(|host| !host.is_empty()), host.find('.').map(|dot| &host[dot..]), Some("")]
 }
 
-/// A path as routes are matched with it: decoded, without empty segments and `;parameters`. None: it has `.` or `..`, or is no path.
+/// Normalizes a path for matching: decoded, without empty segments and `;parameters`. `None` if it is invalid
+/// or has a `.` or `..` segment.
 pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
     path.strip_prefix('/')?;
     let is_odd = |pair: &[u8]| matches!(pair, [_, b'%' | b';' | b'\\'] | [b'/', b'/' | b'.']);

@@ -27,7 +27,7 @@ use crate::{Address, Dialer, Endpoints, Proxy, Routes, clock, target};
 /// Each with the password "open sesame".
 const USERS: &str = "apr:$apr1$a15AE3Kv$R37CeQ4QoQG.9JGXxsH9H.\r\nbcrypt:$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy\nsha:{SHA}W8r/fyL/UzygmbNAjq2HbA67qac=\n";
 
-/// Rules are `HOST TYPE PATH`; each leads to a service that is named like the rule.
+/// Each rule is `HOST TYPE PATH`, and routes to a Service named after the rule.
 fn ingress(annotations: &[(&str, &str)], rules: &[&str]) -> Object {
     let rules = rules.iter().map(|rule| {
         let [host, kind, path] = rule.split(' ').collect::<Vec<_>>()[..] else { panic!("{rule}") };
@@ -97,7 +97,8 @@ fn what_cannot_be_read_or_guarded_is_named_and_serves_nobody() {
     }
 }
 
-/// Streams back what comes at `/echo` or after an upgrade, never answers `/silent`, and tells every other request.
+/// Echoes the data sent to `/echo` or after an upgrade, never responds to `/silent`, and describes any other
+/// request in its response.
 async fn backend() -> Address {
     async fn answer(
         mut request: Request<Incoming>,
@@ -175,14 +176,14 @@ impl Front {
         self.proxy.update(&[], vec![(self.routes.clone(), vec![Endpoints { protocol, ready, lost }])]);
     }
 
-    /// `|` ends a line.
+    /// Sends `text`, with each `|` replaced by CRLF.
     async fn send(&self, text: &str) -> TcpStream {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(text.replace('|', "\r\n").as_bytes()).await.unwrap();
         stream
     }
 
-    /// All that comes until the proxy closes.
+    /// Sends `text`, and reads until the proxy closes the connection.
     async fn raw(&self, text: &str) -> String {
         let mut answer = String::new();
         self.send(text).await.read_to_string(&mut answer).await.unwrap();

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Deleted Ingresses stay counted, so further ones share the empty name with requests that match none.
+/// The limit on names, because deleted Ingresses are never removed. Any beyond it are counted under the empty
+/// name, like requests that match no Ingress.
 const MAX_NAMES: usize = 2000;
 
 static TOTALS: Mutex<BTreeMap<String, Totals>> = Mutex::new(BTreeMap::new());

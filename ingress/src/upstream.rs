@@ -21,39 +21,40 @@ use crate::body::Upload;
 use crate::clock;
 use crate::settings::Protocol;
 
-/// Ends a connection half a minute after its other end has vanished.
+/// Closes a connection 30 seconds after its peer has become unreachable.
 pub const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(15))
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
-/// How long a connection is kept without a request.
+/// How long an idle connection is kept.
 pub const IDLE: Duration = Duration::from_secs(60);
-/// Requests at once on a connection of HTTP/2: as many as any server is to take (RFC 9113, 6.5.2).
+/// Concurrent requests per HTTP/2 connection: the minimum that servers should allow (RFC 9113, 6.5.2).
 const STREAMS: usize = 100;
 
-/// An address or a name, and a port.
+/// An IP address or host name, and a port.
 pub type Address = (String, u16);
 
-/// Who answers for a backend.
+/// The endpoints of a backend.
 #[derive(Debug, Default, PartialEq)]
 pub struct Endpoints {
     pub protocol: Protocol,
     pub ready: Vec<Address>,
-    /// On machines that seem to be gone: what waits for them is sent elsewhere, where it may be.
+    /// Endpoints on nodes that are suspected to have failed. Requests waiting for them are retried elsewhere
+    /// if that is safe.
     pub lost: Vec<Address>,
 }
 
-/// Makes connections to backends.
+/// Opens connections to backends.
 pub struct Dialer {
     /// For HTTP/1 and for HTTP/2.
     tls: [tokio_rustls::TlsConnector; 2],
     places: Arc<Semaphore>,
-    /// The addresses of dead machines' pods.
+    /// The pod address blocks of dead nodes.
     pub(crate) dead: tokio::sync::watch::Sender<Vec<api::prefix::Ipv4Net>>,
 }
 
 impl Dialer {
-    /// One that has at most so many at once.
+    /// Creates a dialer that is limited to `connections` open connections.
     pub fn new(tls: &rustls::ClientConfig, connections: usize) -> Dialer {
         let offering = |protocol: &str| {
             let mut tls = tls.clone();
@@ -70,7 +71,7 @@ impl Dialer {
 
 enum Sender {
     One(http1::SendRequest<Upload>),
-    /// Shared by as many requests as hold it.
+    /// HTTP/2. The reference count tracks the requests that share the connection.
     Two(Arc<http2::SendRequest<Upload>>),
 }
 
@@ -79,11 +80,11 @@ pub struct Endpoint {
     address: Address,
     pub protocol: Protocol,
     pub is_lost: AtomicBool,
-    /// With the time of their last use.
+    /// The pooled connections, each with the time of its last use.
     kept: Mutex<Vec<(Sender, Instant)>>,
 }
 
-/// A connection for one request. It goes back when this is dropped.
+/// A connection borrowed for one request. It returns to the pool on drop.
 pub struct Lease {
     sender: Option<Sender>,
     endpoint: Arc<Endpoint>,
@@ -106,12 +107,12 @@ impl Endpoint {
             .is_ok_and(|address| dialer.dead.borrow().iter().any(|block| block.contains(address)))
     }
 
-    /// Lets go of idle connections.
+    /// Closes the connections that have been idle for `IDLE`.
     pub fn sweep(&self) {
         self.kept().retain(|(_, used)| used.elapsed() < IDLE);
     }
 
-    /// A connection that is there; of HTTP/1, one that was used within so long.
+    /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `within`.
     pub fn reuse(self: &Arc<Self>, within: Duration) -> Option<Lease> {
         let (mut kept, now) = (self.kept(), clock::now());
         for at in (0..kept.len()).rev() {
@@ -134,7 +135,7 @@ impl Endpoint {
     }
 
     pub async fn dial(self: &Arc<Self>, dialer: &Dialer) -> io::Result<Lease> {
-        // A server that serves one connection at a time would wait on an idle one.
+        // Close idle connections first, because they would block a server that serves one connection at a time.
         self.kept().retain(|(sender, _)| !matches!(sender, Sender::One(one) if one.is_ready()));
         let place = dialer.places.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
@@ -148,7 +149,7 @@ impl Endpoint {
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
-        // What only this machine reaches is not for the world. (Tests have nothing else.)
+        // Do not expose addresses that only this node can reach. Tests need loopback.
         let is_open = |to: &SocketAddr| {
             matches!(to, SocketAddr::V4(to) if !(to.ip().is_link_local() || to.ip().is_unspecified()))
                 && (cfg!(test) || !to.ip().is_loopback())
@@ -184,7 +185,7 @@ impl Endpoint {
 }
 
 impl Lease {
-    /// A request of which nothing was sent comes back with the error.
+    /// If the request was never sent, the error returns it to the caller.
     pub async fn send(
         &mut self,
         request: Request<Upload>,

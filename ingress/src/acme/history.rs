@@ -13,9 +13,9 @@ const ORDER_BACK_OFF: [i64; 4] = [60, 600, 6000, DAY];
 /// The delays after consecutive failures to reach the CA or to register with it.
 const SETUP_BACK_OFF: [i64; 5] = [15, 60, 240, 960, HOUR];
 const MAX_RETRY_AFTER: i64 = 7 * DAY;
-/// The most certificates for the same names in a week, or in half of a shorter lifetime.
+/// The maximum number of certificates for the same names per week, or per half lifetime if that is shorter.
 const MAX_DUPLICATES: usize = 3;
-/// The most orders for an overdue certificate whose self-check fails.
+/// The maximum number of orders for an overdue certificate whose self-check fails.
 const MAX_UNCHECKED_ORDERS: usize = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,8 @@ pub struct History {
 }
 
 impl History {
-    /// What still applies to an order with these inputs. New settings end the back-off, but not the CA's delay.
+    /// The part of the history that applies to these inputs. New settings reset the back-off, but not the
+    /// CA's delay.
     pub fn continued(self, subject: String, settings: String, now: i64) -> History {
         // A history from the future was written with a wrong clock.
         if self.subject != subject || self.updated_at > now + HOUR {

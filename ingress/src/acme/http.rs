@@ -25,7 +25,7 @@ use crate::clock;
 
 pub type Failure = Box<dyn Error + Send + Sync>;
 
-/// Shared among a name's addresses.
+/// The total connect timeout, divided among a name's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BODY_BYTES: usize = 1 << 20;
@@ -154,7 +154,7 @@ async fn tls(bundle: &str) -> Result<ClientConfig, Failure> {
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// The time that `Retry-After` names, in Unix seconds.
+/// The time that `Retry-After` specifies, in Unix seconds.
 pub(super) fn retry_after(response: &Response<Bytes>, now: i64) -> Option<i64> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?.trim();
     let date = || jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok();

@@ -30,7 +30,7 @@ pub struct Certificate {
 impl Certificate {
     /// The Secret's certificate, unless it lacks one of the names or comes from another ACME server.
     pub fn of(secret: &Object, names: &BTreeSet<String>, server: &str) -> Option<Certificate> {
-        // One from a self-signed or CA issuer counts as another server's.
+        // A certificate from a self-signed or CA issuer is treated as coming from another server.
         let issuer = secret.annotation(crate::signing::SPEC_DIGEST).or(secret.annotation(SERVER));
         let pair = certificates::of(secret).ok().filter(|_| issuer.is_none_or(|issuer| issuer == server))?;
         let (_, certificate) = x509_parser::parse_x509_certificate(pair.cert.first()?).ok()?;
@@ -84,7 +84,7 @@ pub struct Window {
     pub end: Timestamp,
 }
 
-/// The result of asking the CA about a certificate.
+/// The CA's renewal information (ARI) for a certificate.
 #[derive(Debug, Default, PartialEq)]
 pub struct RenewalInfo {
     /// `None` if the CA does not offer ARI, or the request failed.

@@ -10,7 +10,7 @@ use super::http::Http;
 /// The path below which every node answers challenges.
 pub const CHALLENGES: &str = "/.well-known/acme-challenge/";
 const MAX_REDIRECTS: usize = 10;
-/// It allows for a name server that does not respond.
+/// Long enough to tolerate one unresponsive name server.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq, thiserror::Error)]

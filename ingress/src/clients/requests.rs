@@ -128,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends so many chunks, and then stays open without data.
+    /// Sends this many chunks, and then stays open without data.
     struct Chunks(usize);
 
     impl Body for Chunks {

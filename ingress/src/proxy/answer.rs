@@ -20,7 +20,7 @@ pub enum Source {
         body: Incoming,
         _lease: Lease,
         silence: Option<Duration>,
-        /// Runs while the backend is waited for.
+        /// The idle timer, which runs while waiting for data from the backend.
         timer: Option<Pin<Box<Sleep>>>,
     },
 }

@@ -148,9 +148,9 @@ pub fn draw(count: u16) -> Chain {
     plain(&draw_chain(count), vec![rule])
 }
 
-/// The chain that translates a connection to the endpoint in this slot of its frontend, falling back to slot
-/// 0. A packet can be delayed after its slot is selected, for example on a preempted virtual CPU, until that
-/// slot is deleted.
+/// The chain that translates a connection to the endpoint in this slot of its frontend, or else in the first
+/// slot. The fallback is needed because a packet can be delayed after its slot is selected, for example on a
+/// preempted virtual CPU, until that slot has been deleted.
 pub fn slot(slot: u16) -> Chain {
     let rules = std::iter::once(slot).chain((slot > 0).then_some(0)).flat_map(|slot| {
         // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.

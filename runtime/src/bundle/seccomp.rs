@@ -3,7 +3,7 @@
 //! It is a **deny list**: the system calls below fail with EPERM, and all others are allowed. Docker uses an
 //! allow list, which also blocks calls added in the future, but it has about 400 entries to maintain and
 //! breaks programs whenever libc adopts a new call. The risk from new calls is small here: containers have no
-//! CAP_SYS_ADMIN, cannot gain privileges, and cannot create user namespaces, where most kernel escapes start.
+//! CAP_SYS_ADMIN by default, and without it cannot create user namespaces, where most kernel escapes start.
 //! The profile denies:
 //!
 //! - namespaces and mounts (`unshare`, `setns`, `clone` with any CLONE_NEW flag, `mount` and its successors);

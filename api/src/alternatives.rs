@@ -1,4 +1,4 @@
-//! Kinds of MetalLB and k3s whose work skein does in its own way.
+//! MetalLB and k3s kinds that skein replaces with built-in features.
 
 /// What to do instead of applying an object of this kind. `group` may be followed by `/VERSION`.
 pub fn advice(group: &str, kind: &str) -> Option<&'static str> {

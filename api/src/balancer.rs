@@ -8,12 +8,12 @@ use std::ops::RangeInclusive;
 use crate::Object;
 use crate::prefix::Ipv4Net;
 
-/// The annotation in which the cluster names the machine that has a service's address.
+/// The annotation that records which node holds a Service's address.
 pub const HOLDER: &str = "skein.dev/holder";
 
 pub type Range = RangeInclusive<Ipv4Addr>;
 
-/// One address, FIRST-LAST, or a prefix.
+/// Parses a single address, `FIRST-LAST`, or a CIDR range.
 pub fn range(text: &str) -> Option<Range> {
     if let Ok(prefix) = text.trim().parse::<Ipv4Net>() {
         return Some(range_of(prefix));
@@ -35,7 +35,7 @@ pub fn ranges(pool: &Object) -> impl Iterator<Item = Range> {
     pool.list("/spec/addresses").iter().filter_map(|text| range(text.as_str()?))
 }
 
-/// The address that the cluster gave a service, and the machine that holds it.
+/// The address assigned to a Service, and the node that holds it.
 pub fn given(service: &Object) -> Option<(Ipv4Addr, &str)> {
     let holder = service.annotation(HOLDER)?;
     Some((service.text("/status/loadBalancer/ingress/0/ip").parse().ok()?, holder))

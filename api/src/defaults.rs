@@ -11,8 +11,8 @@ pub fn apply(type_name: &str, value: &mut Value) {
     fill(type_name, value, Place::default());
 }
 
-/// Fills in the defaults as skein 0.1 did, which gave templates the defaults of the pods and Jobs made from them.
-/// Its controllers take a template without these for another one.
+/// Fills in the defaults as skein 0.1 did, which gave templates the defaults of the pods and Jobs made from them. Its
+/// controllers treat a template without these defaults as a different template.
 pub fn apply_legacy(type_name: &str, value: &mut Value) {
     fill(type_name, value, Place { is_legacy: true, in_template: false });
 }

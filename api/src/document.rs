@@ -12,11 +12,11 @@ use serde_json::{Map, Value};
 use crate::errors::ApiError;
 use crate::protobuf;
 
-/// A document as it was read.
+/// A parsed document.
 #[derive(Debug, Default, PartialEq)]
 pub struct Document {
     pub value: Value,
-    /// Paths of the fields that are there more than once; the last one counts.
+    /// Paths of duplicate fields. The last occurrence wins.
     pub repeated: Vec<String>,
     /// The JSON that it was read from, if any.
     pub source: Vec<u8>,
@@ -59,7 +59,7 @@ impl Document {
         found.iter().map(|(problem, path)| format!("{problem} field \"{path}\"")).collect()
     }
 
-    /// The body of a request.
+    /// Parses a request body according to its media type.
     pub fn from_body(media_type: &str, bytes: &[u8]) -> Result<Document, ApiError> {
         let bad = |kind: &str, error: &dyn fmt::Display| {
             ApiError::BadRequest(format!("the body is not valid {kind}: {error}"))
@@ -92,7 +92,7 @@ impl Document {
     }
 }
 
-/// Roughly where a field is in JSON text: behind the first occurrence of each key of its path.
+/// The approximate offset of a field in JSON text, found by searching for each key of its path in turn.
 fn offset(source: &str, path: &str, is_second: bool) -> usize {
     let keys = path.split('.').map(|key| key.split('[').next().unwrap_or(key));
     let again = keys.clone().next_back().filter(|_| is_second);
@@ -106,11 +106,11 @@ impl<'de> Deserialize<'de> for Document {
     }
 }
 
-/// Makes a value and notes the fields that are repeated in it.
+/// Builds a value and records its duplicate fields.
 struct Reader<'a>(&'a mut Vec<String>);
 
 impl Reader<'_> {
-    /// Reads what is below a key or index; what is noted there gets its path.
+    /// Reads the value under a key or index, and prefixes the duplicates found in it with that path segment.
     fn below<T>(&mut self, step: impl Fn() -> String, read: impl FnOnce(Reader<'_>) -> T) -> T {
         let before = self.0.len();
         let found = read(Reader(self.0));

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-/// Human form of a span of whole seconds (k8s.io/apimachinery `HumanDuration`).
+/// Formats a duration in seconds for display (k8s.io/apimachinery `HumanDuration`).
 pub fn human(seconds: i64) -> String {
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
     let pair = |big: i64, unit: char, small: i64, below: char| {
@@ -22,7 +22,7 @@ pub fn human(seconds: i64) -> String {
     }
 }
 
-/// Age of an RFC 3339 time at `now`, `<unknown>` where there is none.
+/// The age of an RFC 3339 time at `now`; `<unknown>` if the time is missing or invalid.
 pub fn age(since: Option<&str>, now: Timestamp) -> String {
     match since.and_then(|text| text.parse::<Timestamp>().ok()) {
         Some(time) => human(now.as_second() - time.as_second()),
@@ -30,7 +30,7 @@ pub fn age(since: Option<&str>, now: Timestamp) -> String {
     }
 }
 
-/// The form of times in objects: RFC 3339, whole seconds, UTC.
+/// Formats a time as objects store it: RFC 3339, whole seconds, UTC.
 pub fn rfc3339(now: Timestamp) -> String {
     Timestamp::from_second(now.as_second()).map(|time| time.to_string()).unwrap_or_default()
 }

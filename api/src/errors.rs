@@ -152,7 +152,7 @@ impl ApiError {
         }
     }
 
-    /// Blames the patch if its result cannot be decoded.
+    /// Converts a decoding error in a patched object to a validation error on the patch.
     pub fn of_patched(self, kind: &crate::Kind, name: &str) -> ApiError {
         let ApiError::BadRequest(message) = self else { return self };
         let causes = vec![Cause { reason: "FieldValueInvalid", message, field: "patch".into() }];

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::object::Object;
 
-/// The first status of a pod that is complete otherwise.
+/// The initial status of a new pod. The rest of the pod must already be filled in.
 pub fn of_pod(pod: &Object) -> Value {
     let mut status = json!({"phase": "Pending", "qosClass": quality(pod)});
     if !pod.list("/spec/schedulingGates").is_empty() {

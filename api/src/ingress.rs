@@ -8,7 +8,7 @@ use crate::Object;
 use crate::errors::Cause;
 use crate::typed::IngressClass;
 
-/// `spec.controller` of our classes, and the class that every cluster has.
+/// The `spec.controller` of skein's IngressClasses, and the name of the built-in class.
 pub const CONTROLLER: &str = "skein.dev/ingress";
 pub const CLASS: &str = "skein";
 /// Namespace and name of the Service that provides the Ingress address when an address pool exists.

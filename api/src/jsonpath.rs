@@ -1,6 +1,6 @@
 //! Translates kubectl's JSONPath syntax to RFC 9535, which a library evaluates.
 
-/// `.a\.b[0].c-d` as `$['a.b'][0]['c-d']`; what is in brackets is the same in both.
+/// Translates `.a\.b[0].c-d` to `$['a.b'][0]['c-d']`. Bracketed parts are the same in both syntaxes.
 pub fn query(text: &str) -> Option<String> {
     let mut query = String::from("$");
     let mut rest = text.trim().trim_start_matches(['$', '@']);
@@ -34,7 +34,7 @@ pub fn query(text: &str) -> Option<String> {
     Some(query)
 }
 
-/// The end of the bracket that starts a text. Brackets in quotes do not count.
+/// The offset after the bracket that closes the text's opening one. Quoted brackets are ignored.
 pub fn closing(text: &str, open: char, close: char) -> Option<usize> {
     let (mut depth, mut quote, mut escaped) = (0, None, false);
     for (at, letter) in text.char_indices() {

@@ -9,13 +9,13 @@ use serde_json::Value;
 
 use crate::document::yaml::{self, YamlError};
 
-/// Where in a file an object is.
+/// The position of an object in a file.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Place {
-    /// From 1 on; empty documents count.
+    /// The document number, starting at 1. Empty documents are counted.
     pub document: usize,
     pub line: usize,
-    /// Where the document is a list: which one of it.
+    /// The item number, if the document is a list.
     pub item: Option<usize>,
 }
 
@@ -26,16 +26,16 @@ impl fmt::Display for Place {
     }
 }
 
-/// An object of a file.
+/// An object read from a file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
     pub place: Place,
     pub value: Value,
-    /// Fields of its document that are there more than once; the last one counts.
+    /// Paths of duplicate fields in its document. The last occurrence wins.
     pub repeated: Vec<String>,
 }
 
-/// A file, or one document of it, holds no object.
+/// Why a file, or one of its documents, is not a valid manifest.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ManifestError {
     #[error("line {line}: invalid UTF-8: save the file as UTF-8")]
@@ -48,8 +48,8 @@ pub enum ManifestError {
     Field { place: Place, field: &'static str, state: &'static str },
 }
 
-/// The objects of a file in order: empty documents are skipped, lists opened. What is wrong with one leaves the others as they
-/// are, but nothing is read behind wrong syntax.
+/// Parses the objects of a file in order, skipping empty documents and expanding lists. An invalid object does not
+/// affect the others, but parsing stops at a syntax error.
 pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
     let text = match text(bytes) {
         Ok(text) => text,
@@ -72,7 +72,7 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
     found
 }
 
-/// A file's text. Editors mark it with a byte order mark, also amid files that were put together, and some save UTF-16.
+/// Decodes a file as UTF-8 or UTF-16. Byte order marks are accepted, also in the middle of concatenated files.
 fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
     let wide = |read: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| read([pair[0], pair.get(1).copied().unwrap_or(0)]));
@@ -96,7 +96,8 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
     })
 }
 
-/// What a document holds: nothing, itself, or the items of a list, which may leave out their kind where the list names it.
+/// The objects in a document: none, the document itself, or the items of a list. Items may omit their kind if the
+/// list's kind implies it.
 fn opened(place: Place, mut value: Value) -> Vec<(Place, Value)> {
     let kind = value["kind"].as_str().and_then(|kind| kind.strip_suffix("List")).map(String::from);
     match (kind, value.get_mut("items").map(Value::take)) {

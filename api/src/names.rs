@@ -3,7 +3,7 @@
 /// Characters of generated suffixes: no vowels, no digits that read like letters.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// Which form the names of a kind have.
+/// The syntax of a kind's object names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameForm {
     /// Dots allowed, up to 253 characters.
@@ -12,11 +12,11 @@ pub enum NameForm {
     Label,
     /// A label that starts with a letter (RFC 1035).
     ServiceLabel,
-    /// Anything that can stand in a path (RBAC, Image).
+    /// Any valid URL path segment (RBAC, Image).
     PathSegment,
 }
 
-/// Why a name is not one, or `None` when it is.
+/// Why a name is invalid, or `None` if it is valid.
 pub fn problem(form: NameForm, name: &str) -> Option<&'static str> {
     match form {
         NameForm::Label if !is_label(name) => Some(
@@ -42,7 +42,7 @@ pub fn problem(form: NameForm, name: &str) -> Option<&'static str> {
     }
 }
 
-/// A label value as RFC 1123 label: `web-1`.
+/// Whether the name is an RFC 1123 label, such as `web-1`.
 pub fn is_label(name: &str) -> bool {
     name.len() <= 63 && is_subdomain_part(name)
 }

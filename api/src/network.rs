@@ -51,7 +51,7 @@ pub struct Network {
     pub block_size: u8,
     /// Its pods cannot connect to anything outside it.
     pub is_internal: bool,
-    /// An address at which pods reach their own node, whichever that is.
+    /// An address at which every pod reaches its own node.
     pub gateway: Option<Ipv4Addr>,
 }
 

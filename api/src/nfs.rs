@@ -16,7 +16,7 @@ pub const ANNOTATION: &str = "skein.dev/nfs";
 const FLAGS: &str = "ro rw noexec nosuid nodev noatime nodiratime relatime strictatime sync async hard soft softerr \
     softreval nosoftreval intr nointr lock nolock ac noac cto nocto acl noacl rdirplus nordirplus resvport noresvport \
     tcp udp rdma fsc nofsc nosharecache";
-/// Options that ask for what skein does anyway, such as retrying in the background.
+/// Options for behavior that skein already has, such as retrying in the background.
 const IMPLIED: &str = "defaults exec atime auto noauto nofail _netdev bg fg";
 const NUMBERS: &str = "port mountport mountvers minorversion timeo retrans rsize wsize acregmin acregmax acdirmin \
     acdirmax actimeo namlen nconnect max_connect";
@@ -33,7 +33,7 @@ fn has(list: &str, word: &str) -> bool {
     list.split(' ').any(|known| known == word)
 }
 
-/// A server's name or address. An IPv6 address may be in brackets, which the result lacks.
+/// Parses a server's name or address. Brackets around an IPv6 address are stripped.
 pub fn server(text: &str) -> Result<&str, &'static str> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let is_name = text.len() <= 253
@@ -142,7 +142,7 @@ pub fn options_of(claim: &Value) -> Option<DriverOptions> {
     serde_json::from_str(claim["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
 }
 
-/// Fails if options are given for a volume that exists with others. Its data would not be where the user expects it.
+/// Fails if the volume already exists with different options: its data would not be where the user expects it.
 pub fn check_existing(name: &str, claim: &Value, options: &DriverOptions) -> Result<(), String> {
     match options.is_empty() || options_of(claim).as_ref() == Some(options) {
         true => Ok(()),

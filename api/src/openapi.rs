@@ -120,13 +120,13 @@ fn component(type_name: &str) -> String {
     }
 }
 
-/// A type, and all that it is made of.
+/// Adds a type, and all types that it references, to `schemas`.
 fn describe(type_name: &str, schemas: &mut Map<String, Value>) {
     let name = component(type_name);
     let Some(found) = Schema::get().lookup(type_name).filter(|_| !schemas.contains_key(&name)) else {
         return;
     };
-    // Some types contain themselves.
+    // A placeholder stops the recursion for types that contain themselves.
     schemas.insert(name.clone(), Value::Null);
     let properties: Map<String, Value> =
         found.fields.values().map(|field| (field.name.clone(), property(field, schemas))).collect();
@@ -177,14 +177,14 @@ fn shape(shape: &Shape, schemas: &mut Map<String, Value>) -> Value {
         Shape::Map(value) => json!({"type": "object", "additionalProperties": self::shape(value, schemas)}),
         Shape::Type(name) => {
             describe(name, schemas);
-            // Beside a bare reference nothing else may stand.
+            // A `$ref` cannot have sibling keys.
             json!({"allOf": [{"$ref": format!("#/components/schemas/{}", component(name))}]})
         }
     }
 }
 
-/// `/openapi/v2`, which kubectl reads for lists and for kinds that it does not find in version 3. It describes nothing: what is not
-/// described, clients leave to the server.
+/// `/openapi/v2`, which kubectl reads for lists and for kinds that it does not find in version 3. It is empty, so
+/// clients leave validation to the server.
 pub fn v2() -> Value {
     json!({"swagger": "2.0", "info": {"title": "skein", "version": crate::KUBERNETES_VERSION}, "paths": {}})
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::errors::{ApiError, Cause};
 use crate::kinds::Kind;
 
-/// The patch formats that are understood, by media type.
+/// The supported patch formats, by media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchFormat {
     /// RFC 6902.
@@ -20,7 +20,7 @@ pub enum PatchFormat {
     Strategic,
 }
 
-/// Media types that PATCH takes, for the error that names them.
+/// The media types that PATCH accepts, as listed in the error message.
 pub const ACCEPTED: &str = "application/json-patch+json, application/merge-patch+json, \
     application/strategic-merge-patch+json, application/apply-patch+yaml";
 

@@ -13,7 +13,7 @@ pub struct Ipv4Net {
     length: u8,
 }
 
-/// Why a text or a pair is not a prefix.
+/// Why a CIDR range is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PrefixError {
     /// Not of the form `A.B.C.D/N`.
@@ -33,12 +33,12 @@ impl Ipv4Net {
         Ok(Self::around(address, length))
     }
 
-    /// The same where the length is known to fit.
+    /// Like `new`, for a length that is known to be at most 32.
     pub const fn around(address: Ipv4Addr, length: u8) -> Self {
         Self { address: Ipv4Addr::from_bits(address.to_bits() & mask(length)), length }
     }
 
-    /// The prefix that holds one address only.
+    /// The /32 range of a single address.
     pub const fn host(address: Ipv4Addr) -> Self {
         Self { address, length: 32 }
     }
@@ -58,12 +58,12 @@ impl Ipv4Net {
         self.length
     }
 
-    /// Whether `address` lies inside.
+    /// Whether the range contains `address`.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         u32::from(address) & mask(self.length) == u32::from(self.address)
     }
 
-    /// Whether the two share an address.
+    /// Whether the two ranges share an address.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.contains(other.address) || other.contains(self.address)
     }

@@ -19,7 +19,7 @@ pub const SCOPES: [&str; 7] = [
     "Terminating",
     "VolumeAttributesClass",
 ];
-/// Separates a StorageClass from what is limited in it.
+/// Separates the StorageClass name from the resource in a quota's resource name.
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 const COUNTED: [&str; 7] = [
     "configmaps",
@@ -36,7 +36,7 @@ const ONE: Quantity = Quantity(1000);
 pub fn resource_of(name: &str) -> Option<(&str, &str)> {
     if let Some(counted) = name.strip_prefix("count/") {
         let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
-        // Events report that a quota is exhausted.
+        // Events are never limited, because they report that a quota is exhausted.
         return (plural != "events" || !matches!(group, "" | "events.k8s.io")).then_some((group, plural));
     }
     let plural = match name.split_once(OF_CLASS) {

@@ -3,14 +3,14 @@
 
 use std::fmt;
 
-/// The cluster's own registry: every machine is it, under this name.
+/// The name of the built-in registry, which every node serves.
 pub const OWN_REGISTRY: &str = "registry.skein:5000";
 
-/// Longest path, and longest registry.
+/// The maximum length of a path, and of a registry name.
 const NAME_MAX: usize = 255;
 const TAG_MAX: usize = 128;
 
-/// A name that follows the grammar, in its full form: `nginx` is `docker.io/library/nginx:latest`.
+/// A valid, fully qualified image reference: `nginx` is `docker.io/library/nginx:latest`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     registry: String,
@@ -19,7 +19,7 @@ pub struct Reference {
     digest: Option<String>,
 }
 
-/// Which part of a name is wrong, and what it may be.
+/// Why an image reference is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReferenceError {
     #[error("the name is empty; use a name such as team/app:1.2")]
@@ -47,7 +47,7 @@ impl Reference {
         let (named, digest) = split(text, text.find('@'));
         let last = named.rfind('/').map_or(0, |at| at + 1);
         let (name, tag) = split(named, named[last..].find(':').map(|at| last + at));
-        // What stands first is a registry if it could be no folder of the default one.
+        // The first component is a registry if it contains `.`, `:` or a capital letter, or is `localhost`.
         let is_registry = |first: &str| {
             first.contains(['.', ':']) || first == "localhost" || first.chars().any(char::is_uppercase)
         };
@@ -84,7 +84,7 @@ impl Reference {
 }
 
 impl Reference {
-    /// Host name or address, with a port or without.
+    /// A host name or address, with an optional port.
     pub fn registry(&self) -> &str {
         &self.registry
     }
@@ -93,12 +93,12 @@ impl Reference {
         &self.path
     }
 
-    /// `latest` where neither tag nor digest is given.
+    /// The tag, or `latest` if there is none.
     pub fn tag(&self) -> &str {
         self.tag.as_deref().unwrap_or("latest")
     }
 
-    /// Of the content that is meant, whatever its name.
+    /// The content digest, if the reference has one.
     pub fn digest(&self) -> Option<&str> {
         self.digest.as_deref()
     }
@@ -116,12 +116,12 @@ impl fmt::Display for Reference {
     }
 }
 
-/// What is before the byte at `at` and what is behind it.
+/// Splits the text around the separator byte at `at`.
 fn split(text: &str, at: Option<usize>) -> (&str, Option<&str>) {
     at.map_or((text, None), |at| (&text[..at], Some(&text[at + 1..])))
 }
 
-/// For a message: in quotes, control characters escaped, cut.
+/// Quotes, escapes and truncates a text for an error message.
 fn quoted(text: &str) -> String {
     match text.char_indices().nth(60) {
         Some((at, _)) => format!("{:?}…", &text[..at]),

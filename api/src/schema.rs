@@ -115,7 +115,7 @@ pub struct SchemaError {
 }
 
 impl Schema {
-    /// The table that is compiled into this binary.
+    /// The schema that is compiled into this binary.
     pub fn get() -> &'static Schema {
         &SCHEMA
     }

@@ -51,7 +51,7 @@ impl LabelSelector {
             .map(LabelSelector)
     }
 
-    /// The selector of an object's spec: `matchLabels` and `matchExpressions`. `None` is what matches nothing.
+    /// Parses the `matchLabels` and `matchExpressions` of a selector in an object's spec.
     pub fn from_object(selector: &Value) -> Result<LabelSelector, SelectorError> {
         let mut requirements = equalities(selector.get("matchLabels").and_then(Value::as_object));
         for expression in selector.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
@@ -81,7 +81,7 @@ impl LabelSelector {
         }
     }
 
-    /// The pods that a PodDisruptionBudget is about: none without a selector, all of its namespace with an empty one.
+    /// A PodDisruptionBudget's selector. A missing one matches no pods, and an empty one all pods in the namespace.
     pub fn of_budget(budget: &Object) -> Option<LabelSelector> {
         budget.0.pointer("/spec/selector").and_then(|selector| LabelSelector::from_object(selector).ok())
     }
@@ -241,7 +241,7 @@ impl FieldSelector {
         })
     }
 
-    /// The value that a field must have, where the selector says so: lets lists use an index.
+    /// The value that the selector requires of a field, if any. Lets list requests use an index.
     pub fn wants(&self, field: &str) -> Option<&str> {
         let pointer = format!("/{}", field.replace('.', "/"));
         self.0.iter().find(|term| term.equal && term.pointer == pointer).map(|term| term.value.as_str())

@@ -51,7 +51,7 @@ pub fn immutable_fields(old: &Object, new: &Object, fields: &[&str]) -> Vec<Caus
     changed.map(|field| Cause::invalid(field, &new.0[*field], "field is immutable")).collect()
 }
 
-/// An image's name follows the reference grammar.
+/// Validates an Image's reference.
 pub fn image(object: &Object) -> Vec<Cause> {
     let name = object.text("/spec/reference");
     let wrong = Reference::parse(name).err();
@@ -86,7 +86,7 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
             ));
         }
     }
-    // skein's own finalizers protect data that a node creates while the deletion is on its way.
+    // skein's own finalizers protect data that a node creates while the deletion is in flight.
     let is_added = |name: &&str| !old.finalizers().contains(name) && !name.starts_with("skein.dev/");
     if old.is_deleting() && new.finalizers().iter().any(is_added) {
         causes.push(Cause::forbidden(

@@ -36,7 +36,7 @@ fn annotations<'a>(
     set.filter(|(_, text)| !text.is_empty())
 }
 
-/// The entry of a comma-separated list that counts: the first that is not an IPv6 address.
+/// The effective entry of a comma-separated list: the first that is not an IPv6 address.
 fn chosen(list: &str) -> &str {
     list.split(',').map(str::trim).find(|entry| entry.parse::<Ipv6Addr>().is_err()).unwrap_or(list)
 }
@@ -145,7 +145,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
     service.meta().annotations().iter().filter(|(name, _)| is_foreign(name)).filter_map(warning).collect()
 }
 
-/// Tells how to apply annotations that ask for another address than the one that the Service keeps.
+/// Explains how to apply annotations that request an address other than the Service's current one.
 pub fn not_applied(service: &Object) -> String {
     format!(
         "its annotations request another address, but date from a release that ignored them. To move it, run 'skein annotate service {} -n {} {MOVABLE}=true'",

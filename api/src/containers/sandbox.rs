@@ -18,7 +18,7 @@ const MAX_NETWORKS: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sandbox {
-    /// All its networks, unless the annotations [`NETWORK`] and [`ALIASES`] say everything.
+    /// All its networks, unless the annotations [`NETWORK`] and [`ALIASES`] describe them fully.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub networks: Option<Vec<Endpoint>>,
     /// The UID of a pod in the same namespace and on the same node, whose network namespace it joins.
@@ -164,7 +164,7 @@ impl Endpoint {
     }
 }
 
-/// What a pod's node says about its networks. There is none for an ordinary pod in the default network.
+/// The networks that a pod's node reports for it. There is no report for an ordinary pod in the default network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// The one with the default route comes first.

@@ -13,12 +13,12 @@ use serde_json::{Map, Value};
 use crate::document::Document;
 pub use write::to_string;
 
-/// How deep a document goes, as for JSON.
+/// The maximum nesting depth, the same as for JSON.
 const DEEPEST: usize = 127;
-/// What aliases may copy into one file, in bytes: they multiply.
+/// The maximum number of bytes that aliases may expand to in one file. Nested aliases grow exponentially.
 const COPIES: usize = 8 << 20;
 
-/// The text is no YAML or JSON, or means nothing that JSON could say.
+/// The text is not valid YAML or JSON, or cannot be represented as JSON.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct YamlError {
@@ -26,7 +26,7 @@ pub struct YamlError {
     pub message: String,
 }
 
-/// A text's documents, with the line where each begins; nothing is read behind an error.
+/// Parses the documents in a text, each with its starting line. Parsing stops at the first error.
 pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
     if text.trim_start().starts_with('{')
         && let Some(documents) = json(text)
@@ -48,7 +48,7 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
     found
 }
 
-/// JSON documents one after the other; none if anything else is there.
+/// Parses concatenated JSON documents. Returns `None` if the text contains anything else.
 fn json(text: &str) -> Option<Vec<(usize, Document)>> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter::<Document>();
     let (mut found, mut line, mut counted) = (Vec::new(), 1, 0);
@@ -68,7 +68,7 @@ fn json(text: &str) -> Option<Vec<(usize, Document)>> {
     }
 }
 
-/// A step to a value.
+/// One segment of the path to a value.
 enum Step {
     Key(String),
     Index(usize),
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
                 Some(next) => {
                     let line = next.1.start.line();
                     let value = self.value(next)?;
-                    // What cannot follow it is found out here.
+                    // Reading the next event detects invalid trailing content.
                     self.next()?;
                     let repeated = std::mem::take(&mut self.repeated);
                     return Ok(Some((line, Document { value, repeated, source: Vec::new() })));
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next event of a collection, which cannot end here.
+    /// The next event inside a collection. The end of the input is an error here.
     fn inside(&mut self, span: &Span) -> Result<Next<'a>, YamlError> {
         self.next()?.ok_or_else(|| refused(span, "the value that starts here is not terminated"))
     }
@@ -199,14 +199,14 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What is wrong near a line, in words that say what to do where the cause is a common one.
+/// Builds the error for a line, replacing the parser's message with advice for common mistakes.
 fn explained(text: &str, line: usize, message: String) -> YamlError {
     let at = |line: usize| line.checked_sub(1).and_then(|index| text.lines().nth(index)).unwrap_or("");
     let indented = |line: &usize| {
         let line = at(*line);
         line[..line.len() - line.trim_start().len()].contains('\t')
     };
-    // The parser may stop a line before or behind the tab.
+    // The parser may stop one line before or after the tab.
     if let Some(line) = [line, line + 1, line.saturating_sub(1)].into_iter().find(indented) {
         return YamlError { line, message: "this line is indented with a tab: YAML requires spaces".into() };
     }
@@ -229,7 +229,7 @@ fn refused(span: &Span, message: impl Into<String>) -> YamlError {
     YamlError { line: span.start.line(), message: message.into() }
 }
 
-/// `spec.containers[0].image`.
+/// Formats a path, such as `spec.containers[0].image`.
 fn written_path(path: &[Step]) -> String {
     let mut text = String::new();
     for step in path {
@@ -249,8 +249,8 @@ fn is_merge(event: &Event) -> bool {
         && tag.as_ref().is_none_or(|tag| own(tag).as_deref() == Some("merge"))
 }
 
-/// Takes over a map's entries, or those of each in a list, of which the first counts most. As Kubernetes' tools do it, what
-/// stands below overrides what stands above, merged or written.
+/// Merges in the entries of a map, or of a list of maps in which earlier maps take precedence. As in the Kubernetes
+/// tools, later keys in the document override earlier ones, whether merged or explicit.
 fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), &'static str> {
     let sources = match from {
         Value::Array(items) => items.into_iter().rev().collect(),
@@ -274,7 +274,7 @@ fn key(value: Value) -> Result<String, &'static str> {
     }
 }
 
-/// The name of a tag of YAML's own: `!!str`.
+/// The name of a standard YAML tag, such as `str` for `!!str`.
 fn own<'a>(tag: &'a Tag) -> Option<Cow<'a, str>> {
     tag.suffix_in_namespace("tag:yaml.org,2002:")
 }
@@ -287,7 +287,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
     }
 }
 
-/// About how many bytes a value takes, and how deep it goes.
+/// A value's approximate size in bytes, and its nesting depth.
 fn measure(value: &Value) -> (usize, usize) {
     const NODE: usize = 100;
     let below = |sizes: &mut dyn Iterator<Item = (usize, usize)>| {

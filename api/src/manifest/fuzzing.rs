@@ -3,10 +3,10 @@
 use crate::document::yaml;
 use crate::manifest;
 
-/// A name, bytes to begin with, and the check: whether the bytes were taken, or what is wrong.
+/// A name, the seed inputs, and a check that returns whether the input was accepted, or the violation.
 pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
 
-/// All decoders.
+/// This module's fuzz targets.
 pub const TARGETS: &[Target] = &[("manifest", manifests, check)];
 
 fn manifests() -> Vec<Vec<u8>> {
@@ -18,7 +18,7 @@ fn manifests() -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// What was read is the same after writing and reading.
+/// Checks that parsed objects survive a round trip through YAML.
 fn check(bytes: &[u8]) -> Result<bool, String> {
     let mut taken = false;
     for found in manifest::parse(bytes).into_iter().flatten() {

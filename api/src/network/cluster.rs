@@ -25,7 +25,7 @@ pub struct ClusterNetwork {
     pub service_cidr: Ipv4Net,
     /// The UDP port of the overlay.
     pub vxlan_port: u16,
-    /// Whether published ports answer on all addresses of a node whose agent does not say otherwise.
+    /// Whether ports are published on all of a node's addresses, unless its agent is configured otherwise.
     pub publish_on_all_addresses: bool,
 }
 

@@ -205,7 +205,7 @@ fn merge_list(
             .get(key)
             .ok_or_else(|| StrategicError::NoKey { field: field.name.clone(), key: key.clone() })?;
         let is_meant = |found: &Value| found.get(key) == Some(wanted);
-        // Of two ports of one number, the one with this protocol.
+        // If two ports have the same number, prefer the one with this protocol.
         let exact = target.iter().position(|found| is_meant(found) && found["protocol"] == item["protocol"]);
         let at = exact.or_else(|| target.iter().position(is_meant));
         match (at, item[PATCH] == "delete") {

@@ -8,7 +8,7 @@ use crate::decode;
 use crate::kinds::Kind;
 use crate::manifest::fuzzing::Target;
 
-/// All decoders.
+/// This module's fuzz targets.
 pub const TARGETS: &[Target] = &[("protobuf", bodies, check)];
 
 /// What `kubectl` 1.32 sends for `create …`.
@@ -35,7 +35,7 @@ fn bodies() -> Vec<Vec<u8>> {
     RECORDED.iter().filter_map(|(_, text)| STANDARD.decode(text).ok()).collect()
 }
 
-/// What was read is a document as JSON could have brought it.
+/// Checks that the decoded document survives a JSON round trip and has no unknown fields.
 fn check(bytes: &[u8]) -> Result<bool, String> {
     let Ok(value) = super::decode(bytes) else { return Ok(false) };
     let text = value.to_string();

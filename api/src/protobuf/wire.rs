@@ -2,21 +2,21 @@
 
 use super::ProtobufError;
 
-/// How deep messages may lie within each other.
+/// The maximum nesting depth of messages.
 const DEPTH: u8 = 64;
 
-/// What a field holds.
+/// A field's raw value.
 #[derive(Debug, Clone, Copy)]
 enum Held<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
-/// What a field holds, and where. One that is not there holds no bytes, which read as nothing or as zero.
+/// A field's value and position. An absent field has no bytes, and reads as empty or zero.
 #[derive(Debug, Clone, Copy)]
 pub struct Part<'a> {
     held: Held<'a>,
-    /// Its first byte, counted from the body's.
+    /// The offset of its first byte in the body.
     at: usize,
     depth: u8,
 }
@@ -50,7 +50,7 @@ impl<'a> Part<'a> {
             .map_err(|error| self.error(format!("invalid UTF-8 string: {error}")))
     }
 
-    /// The message's field of this number; the last one, where there are several.
+    /// The message's field with this number. If it is repeated, the last occurrence.
     pub fn field(&self, wanted: u32) -> Result<Part<'a>, ProtobufError> {
         let (mut message, mut found) = (*self, Part { held: Held::Bytes(&[]), ..*self });
         while let Some((number, part)) = message.next()? {
@@ -61,12 +61,12 @@ impl<'a> Part<'a> {
         Ok(found)
     }
 
-    /// Whether it holds bytes: numbers packed together, in a list of numbers.
+    /// Whether the field is length-delimited, which for a list of numbers means packed encoding.
     pub fn is_packed(&self) -> bool {
         matches!(self.held, Held::Bytes(_))
     }
 
-    /// Takes the next of the numbers that are packed together.
+    /// Consumes the next number of a packed list.
     pub fn next_packed(&mut self) -> Result<Option<Part<'a>>, ProtobufError> {
         if self.bytes()?.is_empty() {
             return Ok(None);
@@ -75,7 +75,7 @@ impl<'a> Part<'a> {
         Ok(Some(Part { held: Held::Number(self.varint()?), at, ..*self }))
     }
 
-    /// Takes the next field from the front of a message.
+    /// Consumes the next field of a message.
     pub fn next(&mut self) -> Result<Option<(u32, Part<'a>)>, ProtobufError> {
         if self.bytes()?.is_empty() {
             return Ok(None);
@@ -116,7 +116,7 @@ impl<'a> Part<'a> {
         Ok(taken)
     }
 
-    /// Seven bits a byte, the lowest first; the last byte's high bit is clear.
+    /// Consumes a varint: seven bits per byte, least significant first, with the high bit clear in the last byte.
     fn varint(&mut self) -> Result<u64, ProtobufError> {
         let begin = *self;
         let mut number = 0;

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// What opens a repository. It has no `Debug`, so that it cannot be logged.
+/// The credentials of a repository. It has no `Debug`, so that it cannot be logged.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackupCredentials {
@@ -15,7 +15,7 @@ pub struct BackupCredentials {
     pub ca_certificate: String,
 }
 
-/// A repository, and what opens it. Also the request of `POST backup-search`.
+/// A repository and its credentials. Also the request of `POST backup-search`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackupRepository {

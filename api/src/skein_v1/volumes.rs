@@ -75,7 +75,7 @@ pub struct MovedVolume {
     pub to_path: String,
 }
 
-/// What the target reports. It is not stored.
+/// Progress as reported by the target node. It is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MoveProgress {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{created, join, or_none};
 use crate::object::Object;
 
-/// Marks the class of claims that name none.
+/// Marks the default class, for claims that name none.
 pub const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
 pub fn secret(object: &Object, now: Timestamp) -> Vec<Value> {
@@ -33,7 +33,7 @@ fn unset(text: &str) -> Value {
     json!(if text.is_empty() { "<unset>" } else { text })
 }
 
-/// The class that a claim or volume names; an older annotation does the same.
+/// The storage class of a claim or volume. The legacy annotation takes precedence over the field.
 fn class_name(object: &Object) -> &str {
     object
         .annotation("volume.beta.kubernetes.io/storage-class")
@@ -41,7 +41,7 @@ fn class_name(object: &Object) -> &str {
 }
 
 pub fn claim(object: &Object, now: Timestamp) -> Vec<Value> {
-    // Before it is bound nothing is known of these.
+    // Capacity and access modes are unknown until the claim is bound.
     let is_bound = !object.text("/spec/volumeName").is_empty();
     let modes = if is_bound { object.list("/status/accessModes") } else { &[] };
     vec![

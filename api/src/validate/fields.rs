@@ -1,5 +1,5 @@
-//! Checks what holds for a field wherever its type occurs: that required fields are set, and that values have the
-//! form given in [`rules`] and [`combinations`].
+//! Checks the rules that apply to a field wherever its type occurs: that required fields are set, and that values have
+//! the form given in [`rules`] and [`combinations`].
 
 mod combinations;
 mod rules;
@@ -19,7 +19,7 @@ enum Rule {
     AtLeast(i64),
     Between(i64, i64),
     Name(NameForm),
-    /// A test of a string, and what it requires.
+    /// A predicate on a string, and the error message if it fails.
     Text(fn(&str) -> bool, &'static str),
     /// A port number or name.
     Port,

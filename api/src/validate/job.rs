@@ -18,7 +18,7 @@ const COUNTS: [&str; 7] = [
     "activeDeadlineSeconds",
     "ttlSecondsAfterFinished",
 ];
-/// Pods of an Indexed job at once, as in Kubernetes.
+/// The maximum parallelism of an Indexed Job, as in Kubernetes.
 const PARALLEL: i64 = 100_000;
 
 pub fn check(object: &Object) -> Vec<Cause> {
@@ -64,7 +64,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let fixed = ["completionMode", "selector", "backoffLimitPerIndex", "podFailurePolicy", "successPolicy"];
     let mut causes = immutable(old, new, &fixed);
     let spec = &new.0["spec"];
-    // One that is suspended has no pods whose place was chosen.
+    // A suspended Job that has not started has no pods yet, so its scheduling constraints may change.
     let waits = old.0["spec"]["suspend"] == true && old.text("/status/startTime").is_empty();
     let [before, after] = [old, new].map(|job| &job.0["spec"]["template"]);
     if before != after && waits && placeless(before) == placeless(after) {
@@ -79,7 +79,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     causes
 }
 
-/// A template without its labels, its annotations, and what says on which nodes its pods may run.
+/// A template without its labels, annotations and node scheduling constraints.
 fn placeless(template: &Value) -> Value {
     let mut rest = template.clone();
     for (part, field) in [

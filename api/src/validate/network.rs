@@ -10,7 +10,7 @@ use crate::network::{
 use crate::object::Object;
 use crate::prefix::Ipv4Net;
 
-/// Words of `skein run --network`.
+/// Names that are reserved as special values of `skein run --network`.
 const TAKEN: [&str; 3] = ["host", "none", "bridge"];
 
 pub fn check(network: &Object) -> Vec<Cause> {

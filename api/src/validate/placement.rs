@@ -11,7 +11,7 @@ const OF_NODES: &[&str] = &["In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"]
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// The fields of a pod's spec, `path` leading to it.
+/// Validates the placement rules of the pod spec at `path`.
 pub fn check(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let affinity = &spec["affinity"];
     let at = format!("{path}.affinity.nodeAffinity");

@@ -3,7 +3,7 @@
 use base64::Engine;
 use serde_json::Value;
 
-/// A word without quotes or tag.
+/// Resolves an unquoted, untagged scalar.
 pub fn plain(text: &str) -> Result<Value, String> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => Ok(Value::Null),
@@ -19,7 +19,7 @@ pub fn plain(text: &str) -> Result<Value, String> {
     }
 }
 
-/// A scalar with a tag of YAML's own, such as `!!str`.
+/// Resolves a scalar with a standard YAML tag, such as `!!str`.
 pub fn tagged(text: &str, tag: &str) -> Result<Value, String> {
     let value = match tag {
         "binary" => {
@@ -54,7 +54,7 @@ fn number(text: &str) -> Option<Value> {
     integer(&text).or_else(|| float(&text))
 }
 
-/// Whole numbers to base 10, 2 (`0b`), 8 (`0o`, or `0` alone) and 16 (`0x`).
+/// Parses an integer in base 10, 2 (`0b`), 8 (`0o` or a leading `0`) or 16 (`0x`).
 fn integer(text: &str) -> Option<Value> {
     let (minus, signed, digits) = match text.split_at_checked(1)? {
         ("-", rest) => (true, true, rest),
@@ -82,7 +82,7 @@ fn integer(text: &str) -> Option<Value> {
     }
 }
 
-/// Numbers with a point or an exponent; whole ones become whole numbers, as in Kubernetes' JSON.
+/// Parses a number with a decimal point or an exponent. Whole values become integers, as in Kubernetes' JSON.
 fn float(text: &str) -> Option<Value> {
     let number =
         is_decimal(text).then(|| text.parse::<f64>().ok()).flatten().filter(|number| number.is_finite())?;
@@ -91,7 +91,7 @@ fn float(text: &str) -> Option<Value> {
     Some(value)
 }
 
-/// Writes 3.0 as 3, everywhere.
+/// Recursively converts whole floats to integers: 3.0 becomes 3.
 pub fn make_whole(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(make_whole),
@@ -106,7 +106,7 @@ pub fn make_whole(value: &mut Value) {
     }
 }
 
-/// Digits with at most a sign, a point and an exponent.
+/// Whether the text is digits with an optional sign, decimal point and exponent.
 fn is_decimal(text: &str) -> bool {
     let text = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
@@ -116,8 +116,8 @@ fn is_decimal(text: &str) -> bool {
     digits(whole) && digits(part) && whole.len() + part.len() > 0 && !exponent.is_empty() && digits(exponent)
 }
 
-/// Whether some reader of YAML takes a word without quotes for something else than this text: the one above, those that know
-/// all of 1.1 (times, dates, numbers to base 60) and those of 1.2.
+/// Whether any YAML parser would read this text, unquoted, as something other than a string. Covers this parser, full
+/// YAML 1.1 (times, dates, base-60 numbers) and YAML 1.2.
 pub fn is_ambiguous(text: &str) -> bool {
     let signless = text.strip_prefix(['+', '-']).unwrap_or(text).replace('_', "");
     let digits =

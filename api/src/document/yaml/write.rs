@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use super::scalar;
 
-/// In bytes. Behind 1024 characters readers no longer look for the colon.
+/// In bytes. Parsers look for a key's colon only within 1024 characters.
 const LONGEST_KEY: usize = 1000;
 
-/// A document as YAML, keys in their order, lists as deep as their key.
+/// Serializes a document as YAML. Keys stay in order, and lists have the same indentation as their key.
 pub fn to_string(value: &Value) -> String {
     let mut out = String::new();
     match value {
@@ -21,7 +21,7 @@ pub fn to_string(value: &Value) -> String {
     out
 }
 
-/// A map or list that has entries. The first line is indented already.
+/// Writes a non-empty map or list. The caller has already indented the first line.
 fn node(out: &mut String, value: &Value, indent: usize) {
     let margin = |out: &mut String, first: bool| {
         if !first {
@@ -77,7 +77,7 @@ fn below(out: &mut String, value: &Value, indent: usize) {
     node(out, value, indent);
 }
 
-/// What has nothing below it.
+/// Writes a scalar or an empty collection.
 fn leaf(out: &mut String, value: &Value, indent: usize) {
     match value {
         Value::String(text) => match block(text, indent) {
@@ -90,12 +90,12 @@ fn leaf(out: &mut String, value: &Value, indent: usize) {
     }
 }
 
-/// What readers take as it is; the others are line ends to some, or not allowed.
+/// Whether a character needs no escaping. The others are invalid, or line breaks to some parsers.
 fn is_printable(c: char) -> bool {
     !c.is_control() && !matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// A text of several lines as it is, without its last line end; none where that would lose something.
+/// Formats a multi-line string as a literal block, without the final newline. `None` if that would be lossy.
 fn block(text: &str, indent: usize) -> Option<String> {
     let shown = text.contains('\n') && text.chars().all(|c| is_printable(c) || c == '\n' || c == '\t');
     let shown = shown && text.split('\n').all(|line| line.is_empty() || !line.trim().is_empty());
@@ -117,7 +117,7 @@ fn block(text: &str, indent: usize) -> Option<String> {
     )
 }
 
-/// A text on one line, in quotes if it needs them.
+/// Formats a string on one line, quoted if necessary.
 fn line(text: &str) -> String {
     if !text.chars().all(is_printable) {
         return escaped(text);

@@ -1,9 +1,8 @@
 //! Admits the objects that controllers create: LimitRanges, webhooks, Pod Security and quotas, in this order.
 //!
-//! An object that no webhook matches is decided at once, so it stays in its controller's transaction. Any other is
-//! handed to the agent ([`Request`]), and its controller creates it in a later step if it still wants the same
-//! object. Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let
-//! it run.
+//! An object that no webhook matches is decided immediately, so it stays in its controller's transaction. Any other is
+//! handed to the agent ([`Request`]), and its controller creates it in a later step if it still needs the same object.
+//! Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let it run.
 
 pub(crate) mod tickets;
 
@@ -92,7 +91,7 @@ fn is_matched(
     })
 }
 
-/// Derives the first status of a pod again. One that already has its node stays scheduled.
+/// Recomputes a pod's initial status. A pod that already has a node keeps its conditions, and so stays scheduled.
 fn reset_status(pod: &mut Object) {
     let (conditions, status) = (Pod::of(pod).status().conditions().json().clone(), first_status::of_pod(pod));
     Pod::edit(pod).status().set_json(status);

@@ -1,4 +1,4 @@
-//! The Services that lead to the API: `kubernetes` in the `default` namespace for pods, and the LoadBalancer Service of
+//! The Services that expose the API: `kubernetes` in the `default` namespace for pods, and the LoadBalancer Service of
 //! the stable API address, if one is set.
 //!
 //! Keeps them at reserved ClusterIPs, with the nodes whose agents are reachable as their endpoints.
@@ -75,7 +75,7 @@ fn is_own(cx: &Context<'_>, service: &Object) -> bool {
     Service::of(service).spec().cluster_ip().parse() == Ok(cx.network.stable_api_address())
 }
 
-/// Makes that Service follow the setting. Of its spec, users can change only the source ranges.
+/// Reconciles the stable API address's Service with the setting. In its spec, users can change only the source ranges.
 pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let (mut step, (namespace, name)) = (Step::default(), api_address::SERVICE);
     let address = setting(cx.view).address.filter(|_| cx.is_namespace_active(namespace));

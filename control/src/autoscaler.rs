@@ -33,12 +33,12 @@ pub fn target_kind(
         .find(|kind| is_named(kind) && kind.subresources.contains(&"scale"))
 }
 
-/// What one autoscaler remembers. A new leader starts without it.
+/// The in-memory history of one autoscaler. It is lost when the leader changes.
 #[derive(Default)]
 pub struct Autoscaler {
-    /// Times and numbers of replicas.
+    /// Recent proposals: the time and the replica count.
     proposals: Vec<(u64, i64)>,
-    /// Times and differences in replicas.
+    /// Recent scaling operations: the time and the change in replicas.
     scalings: Vec<(u64, i64)>,
     has_scaled: bool,
 }
@@ -143,7 +143,7 @@ impl Autoscaler {
         Decision { scale: (desired != current).then_some((desired, reason)), updated }
     }
 
-    /// Moves only as far as all proposals within the direction's window agree.
+    /// Limits the change to what all proposals in the direction's stabilization window support.
     fn stabilized(&mut self, autoscaler: &Object, current: i64, proposed: i64, now: Now) -> i64 {
         let behavior = HorizontalPodAutoscaler::of(autoscaler).spec().behavior();
         // What an earlier leader proposed is unknown, so a full window must pass first.
@@ -164,7 +164,7 @@ impl Autoscaler {
         current.clamp(at_least, at_most)
     }
 
-    /// Moves only as far as the direction's policies allow.
+    /// Limits the change to what the direction's scaling policies allow.
     fn rate_limited(&mut self, autoscaler: &Object, current: i64, wanted: i64, now: Now) -> i64 {
         self.scalings.retain(|(at, _)| now.millis - at < MEMORY_MS);
         let autoscaler = HorizontalPodAutoscaler::of(autoscaler);

@@ -140,7 +140,8 @@ fn holder<'a>(
             return Ok(agent_down.object.name());
         }
     }
-    // A node that has lost the leader cannot report it, so the API address also goes by what the others report.
+    // A node that has lost contact with the leader cannot report that, so the other nodes' reports are also used for
+    // the API address.
     let reporters = nodes().filter(|node| is_api && Health::of(node) == Health::Healthy);
     let unreached: BTreeSet<&str> = reporters.flat_map(unreachable_from).collect();
     // The Ingress proxy may need a pod on any node. Other addresses need one of their endpoints.

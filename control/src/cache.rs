@@ -124,7 +124,7 @@ pub struct Cache {
     counts: BTreeMap<String, BTreeMap<String, Count>>,
     /// The number of pods that occupy a node, by priority.
     priorities: BTreeMap<Option<i64>, i64>,
-    /// The controllers whose pods are late, with the priority of these pods.
+    /// The controllers whose pod creation is delayed, with the priority of those pods.
     awaited: BTreeMap<ObjectKey, i64>,
 }
 

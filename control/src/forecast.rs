@@ -83,7 +83,7 @@ impl Forecaster {
         let cache = &self.control.cache;
         let describe = |(pod, reason): &(Object, String)| {
             let Workload { namespace, kind, name } = workload(cache, pod);
-            // A generated name would be another one in a real failure.
+            // A generated name would be different in a real failure.
             let is_known = cache.get(&ObjectKey::new(Pod::KIND, &namespace, pod.name())).is_some();
             let pod = if is_known { pod.name().into() } else { String::new() };
             PodForecast { namespace, name: pod, workload: format!("{kind}/{name}"), reason: reason.clone() }

@@ -1,4 +1,4 @@
-//! Keeps the managed fields of the objects that controllers write truthful, so that no controller has to.
+//! Updates the managed fields of the objects that controllers write, so that no controller has to do it itself.
 
 use api::managed::{self, system};
 use api::typed::Deployment;
@@ -13,7 +13,7 @@ pub fn record(step: &mut Step, cache: &Cache, now: Timestamp) {
     for (key, mut write) in std::mem::take(&mut step.writes) {
         let old = cache.get(&key).map(|cached| &cached.object);
         let is_outdated = write.object.as_mut().is_some_and(|(kind, new)| match old {
-            // Owners of another object, or of a template's metadata, own nothing here.
+            // A new object drops any managed fields that were copied from another object or a template.
             None => managed::replace(&mut new.0, None).is_some(),
             // The cache holds no managed fields of these, and the step has kept the stored ones.
             Some(_) if definitions::is_summarized(kind) => false,

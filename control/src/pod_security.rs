@@ -16,7 +16,7 @@ pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) ->
     Some(format!("pods is forbidden: violates {}", Policy::of(&namespace.object).enforce.violation(pod)?))
 }
 
-/// Like [`rejection`], before the pod exists. A pod that a webhook may change is judged afterwards, by [`admission`].
+/// Like [`rejection`], before the pod exists. A pod that a webhook may change is checked later, by [`admission`].
 pub fn of_template(cx: &Context<'_>, namespace: &str, template: PodTemplateSpec<'_>) -> Option<String> {
     rejection(cx, namespace, template).filter(|_| !admission::may_mutate(cx, namespace, template))
 }

@@ -37,7 +37,7 @@ pub fn exceeds_any(cx: &Context<'_>, value: i64) -> bool {
     cx.version >= version::HEALING && cx.cache.priorities().any(is_lower)
 }
 
-/// Sets the priority of a new pod. A value in its template does not count: anyone can write it.
+/// Sets the priority of a new pod. A value in its template is ignored, because any user can write it.
 pub fn admit(cx: &Context<'_>, pod: &mut Object) {
     if cx.version < version::HEALING {
         return;

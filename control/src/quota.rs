@@ -44,8 +44,8 @@ fn hard(quota: &Object) -> impl Iterator<Item = (&str, Quantity)> {
     ResourceQuota::of(quota).spec().hard().iter().filter_map(|(name, most)| Some((name, most.quantity()?)))
 }
 
-/// The quota with the writes added to its status; `None` if they need nothing more of it. `recount` is asked for a
-/// resource whose recorded usage is missing or leaves no room.
+/// The quota with the writes added to its status; `None` if they do not increase its usage. `recount` is called for a
+/// resource whose recorded usage is missing or would exceed the limit.
 pub fn charge(
     meter: &Meter,
     quota: &Object,
@@ -144,7 +144,7 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
     let is_of = |kind: &Kind| key.starts_with(&keys::prefix(kind, None));
     let is_affected = match (&change.before, &change.after) {
         _ if is_of(ResourceQuota::KIND) => true,
-        // Most changes of a pod are reports of its node, which change no usage.
+        // Most pod changes are status updates from the node, which do not affect usage.
         (Some(before), Some(after)) if is_of(Pod::KIND) => {
             let state = |entry| {
                 let pod = decode(entry)?;

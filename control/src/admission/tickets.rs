@@ -17,16 +17,17 @@ use crate::step::admission::{Fingerprint, Notes, Refusal, Request, Ticket, Ticke
 use crate::step::{Context, EventRecord, Step};
 use crate::template::NewObject;
 
-/// The most objects of one owner that are at webhooks at once. After a refusal, it is one.
+/// The maximum number of an owner's objects with webhook requests in flight. After a rejection, the limit is one.
 const MAX_IN_FLIGHT: usize = 16;
-/// How long a webhook's consent may be used.
+/// How long a webhook's approval stays valid.
 const VALID_MS: u64 = 30_000;
-/// The wait after the first refusal. It doubles with each further one.
+/// The backoff after the first rejection. It doubles with each further one.
 const FIRST_BACKOFF_MS: u64 = 500;
 const MAX_BACKOFF_MS: u64 = 30_000;
 
 impl Tickets {
-    /// The admitted form of this object and its ticket. Otherwise notes why there is none, and asks for one if it may.
+    /// The admitted form of this object and its ticket. Otherwise records why there is none, and requests admission if
+    /// the limits allow it.
     pub(super) fn redeem(
         &self,
         cx: &Context<'_>,
@@ -105,7 +106,7 @@ impl Admissions {
         self.by_work.get(work).unwrap_or(Tickets::NONE)
     }
 
-    /// Takes a step's requests, whether or not the step is applied.
+    /// Collects a step's admission requests, whether or not the step is applied.
     pub fn note(&mut self, work: &Work, notes: &mut Notes) {
         if !notes.is_held() {
             if let Some(tickets) = self.by_work.get_mut(work) {
@@ -137,7 +138,7 @@ impl Admissions {
         }
     }
 
-    /// Records the webhooks' answer, and returns the work that waits for it.
+    /// Records the webhooks' response, and returns the work item that waits for it.
     pub fn answer(&mut self, id: u64, result: Result<Object, String>, now_ms: u64) -> Option<Work> {
         let (work, tickets) = self.by_work.iter_mut().find(|(_, tickets)| tickets.by_id.contains_key(&id))?;
         let ticket = tickets.by_id.remove(&id)?;
@@ -180,7 +181,7 @@ impl Admissions {
         let namespace = match cached.kind.id() {
             ResourceQuota::ID | LimitRange::ID => cached.object.namespace(),
             Namespace::ID => cached.object.name(),
-            // Answers to the old configuration are ignored.
+            // Responses from the old webhook configuration are ignored.
             _ if webhooks::KINDS.contains(&cached.kind) => {
                 return queue.extend(std::mem::take(&mut self.by_work).into_keys());
             }

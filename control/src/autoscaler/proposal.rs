@@ -123,7 +123,7 @@ impl<'a> Metric<'a> {
         containers.map(request).sum()
     }
 
-    /// Whether its usage says nothing about the load yet.
+    /// Whether the pod is still starting, so that its usage does not reflect the load yet.
     fn is_starting(&self, measured: &Measured<'_>, now: Timestamp) -> bool {
         let status = Pod::of(measured.pod).status();
         let is_young =

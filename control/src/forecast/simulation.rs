@@ -1,4 +1,4 @@
-//! Marks a node as dead in a [`Control`]'s cache, runs the controllers until nothing changes, and undoes it all.
+//! Marks a node as dead in a [`Control`]'s cache, runs the controllers until nothing changes, and restores the cache.
 //!
 //! Time jumps from timer to timer. The other nodes are ideal: a pod is ready as soon as it is scheduled, and a
 //! terminating one takes its whole grace period. The cost depends on what changes, not on the size of the state.
@@ -20,7 +20,7 @@ use crate::queue::Work;
 use crate::step::Step;
 use crate::{Control, Now, monotonic, nodes};
 
-/// What happens later than this after the failure counts as never.
+/// The simulation ends this long after the failure. Anything later is treated as never happening.
 const HORIZON_MS: u64 = 3_600_000;
 /// Ends a simulation whose controllers do not converge.
 const MAX_RECONCILIATIONS: usize = 100_000;
@@ -80,7 +80,7 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
     outcome
 }
 
-/// Leaves out what would change pods for other reasons than the failure, and what affects no pod.
+/// Excludes work that would change pods for reasons unrelated to the failure, and work that affects no pod.
 fn takes_part(work: &Work) -> bool {
     let starts_changes = matches!(
         work,
@@ -104,7 +104,7 @@ impl Simulation<'_> {
         self.apply(step);
     }
 
-    /// Returns whether they converged.
+    /// Runs the queued work. Returns whether the controllers converged.
     fn run_controllers(&mut self) -> bool {
         while let Some(work) = self.control.work_queue.queue.pop_first() {
             if !takes_part(&work) {

@@ -1,4 +1,4 @@
-//! Keeps the scheduler from overtaking a controller that is about to create more important pods.
+//! Keeps the scheduler from running ahead of a controller that is about to create higher-priority pods.
 
 use api::typed::Pod;
 
@@ -6,8 +6,8 @@ use super::{Queue, Work};
 use crate::cache::Cache;
 use crate::step::Step;
 
-/// Records whether a controller's pods are late, because its step waits for a write in flight or was cut short. Pods
-/// of lower priority are not scheduled in the meantime: they would take the capacity that its pods need.
+/// Records whether a controller's pods are delayed, because its step waits for a write in flight or was full. Pods of
+/// lower priority are not scheduled in the meantime: they would take the capacity that its pods need.
 pub fn track(cache: &mut Cache, queue: &mut Queue, work: &Work, step: &Step, is_blocked: bool) {
     let (Work::ReplicaSet(owner) | Work::StatefulSet(owner) | Work::DaemonSet(owner) | Work::Job(owner)) =
         work

@@ -57,7 +57,7 @@ impl Watched {
     }
 }
 
-/// Creates the new pod, unless admission holds it.
+/// Creates the new pod, unless admission delays or rejects it.
 pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
     let (set, (old_key, old, info)) = (choice.set, choice.pod);
     let mut new = template::pod(cx, set);

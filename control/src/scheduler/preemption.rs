@@ -1,8 +1,8 @@
 //! Preemption: makes room for a pod by deleting pods of lower priority on one node.
 //!
-//! A node is judged as it will be once its terminating pods have gone, so capacity that is already being freed
-//! costs no further victims. Only ready nodes are considered, and victims are deleted gracefully: no decision
-//! about an unreachable node or a fenced pod is made here.
+//! A node is evaluated as it will be once its terminating pods are gone, so capacity that is already being freed costs
+//! no further victims. Only ready nodes are considered, and victims are deleted gracefully: no decision about an
+//! unreachable node or a fenced pod is made here.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ struct Budget<'a> {
     allowed: i64,
 }
 
-/// A node with some of its pods taken away.
+/// A simulated node with some of its pods removed.
 pub(super) struct Trial<'t> {
     cache: &'t Cache,
     node: &'t NodeInfo<'t>,
@@ -232,7 +232,7 @@ impl<'a> Pass<'a> {
             return None;
         }
         let owner = info.controller.as_ref().and_then(|uid| cache.by_uid(uid)).map(|(_, owner)| owner);
-        // Its replacement would bypass the scheduler and take the same place, again and again.
+        // Its replacement would bypass the scheduler and return to the same node, causing a preemption loop.
         let returns = owner.is_some_and(|owner| {
             Workload::of(&owner.object).spec().template().spec().node_name() == info.node
         });
@@ -253,7 +253,7 @@ impl<'a> Pass<'a> {
 
 fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
     let (other, mut victim) = (&preemptor.1.object, cached.clone());
-    // The readers of one namespace do not learn the names in another.
+    // Pod names must not leak to other namespaces.
     let name = if other.namespace() == cached.object.namespace() { other.name() } else { other.uid() };
     let message = format!("Preempted by pod {name} on node {}", info.node);
     let condition = Condition {

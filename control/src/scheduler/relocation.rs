@@ -54,7 +54,8 @@ pub fn better_node<'a>(
     (best != source).then(|| pass.nodes[best].name)
 }
 
-/// Why the replacements of these pods could not all be scheduled on a node, once the pods are gone and their volumes are there.
+/// Why the replacements of these pods could not all be scheduled on `target`, once the pods are gone and their volumes
+/// have moved there.
 pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: &str) -> Option<String> {
     let mut pass = Pass::new(cx);
     let index = *pass.by_name.get(target)?;

@@ -9,7 +9,7 @@ use super::EventRecord;
 
 pub type Fingerprint = [u8; 32];
 
-/// An object to send to the webhooks. The agent answers with [`crate::Control::record_admission`].
+/// An object to send to the webhooks. The agent returns the result with [`crate::Control::record_admission`].
 #[derive(Debug)]
 pub struct Request {
     pub id: u64,
@@ -23,7 +23,7 @@ pub struct Request {
 #[derive(Debug, Default)]
 pub struct Notes {
     pub refusal: Option<String>,
-    /// An object is at a webhook.
+    /// The step waits for a webhook's response, or for a change of the namespace's limits.
     pub is_waiting: bool,
     /// No further object can be admitted in this step.
     pub is_stalled: bool,
@@ -60,7 +60,7 @@ pub struct Ticket {
     pub admitted: Option<(Object, u64)>,
 }
 
-/// An owner's UID and generation. A refusal says nothing about another template.
+/// An owner's UID and generation. A rejection applies only to that version of the template.
 type OwnerVersion = (String, i64);
 
 #[derive(Debug)]

@@ -158,7 +158,7 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
         assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
     }
     println!("loaded in {loaded:?}, ten nodes checked after {:?}", began.elapsed());
-    // Relative to the loading, so that the machine's speed does not matter.
+    // The limit is relative to the load time, so that the machine's speed does not matter.
     assert!(began.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
 }
 

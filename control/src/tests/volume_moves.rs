@@ -127,7 +127,7 @@ fn record(phase: MovePhase) -> VolumeMove {
     VolumeMove { from: "a".into(), to: "b".into(), phase, volumes: vec![volume], ..Default::default() }
 }
 
-/// Those of the source, the target and a third node.
+/// The next actions of the source, the target and a third node.
 fn actions(record: &VolumeMove, facts: Facts) -> [Action; 3] {
     ["a", "b", "c"].map(|node| moves::next(record, &Facts { node: node.into(), ..facts.clone() }))
 }

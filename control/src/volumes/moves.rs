@@ -22,7 +22,7 @@ pub use request::plan;
 pub const PREFIX: &str = "c/volume-moves/";
 /// How long a move waits for a node while the pods run.
 pub const PATIENCE_MS: u64 = 60_000;
-/// The same while they are stopped.
+/// How long a move waits for a node while the pods are stopped.
 pub const STOPPED_PATIENCE_MS: u64 = 10_000;
 /// How long after their grace period the pods may take to stop.
 pub const STOP_MARGIN_MS: u64 = 60_000;
@@ -69,7 +69,7 @@ pub enum Action {
     Close(Box<VolumeMove>),
 }
 
-/// The node that has the directories which an ended move has discarded.
+/// The node that holds the directories discarded by a finished or failed move.
 pub fn keeper(record: &VolumeMove) -> &str {
     if record.phase == MovePhase::Moved { &record.from } else { &record.to }
 }

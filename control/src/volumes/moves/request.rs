@@ -215,7 +215,7 @@ pub fn plan(
     record.to = node.name.into();
     for (moved, claim) in record.volumes.iter_mut().zip(&claims) {
         let parent = Class::of(cx.cache, claim).directory().or(node.volumes()).unwrap_or_default();
-        // A name of its own, so that no earlier directory of the volume is ever reused.
+        // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
         let name = binding::directory_name(
             &format!("{}_{}", moved.volume, record.id),
             claim.namespace(),
@@ -226,7 +226,8 @@ pub fn plan(
     Ok(record)
 }
 
-/// The wanted node if it can take the volumes and their pods; otherwise, of those that can, the one with the fewest volumes.
+/// The requested node, if it can take the volumes and their pods. Without a request, the suitable node with the fewest
+/// volumes.
 fn target<'a>(
     cx: &'a Context<'a>,
     record: &VolumeMove,

@@ -26,14 +26,14 @@ use cgroups::CgroupError;
 use record::Record;
 use switch::Switch;
 
-/// Address of the outside: every host's default route and name server.
+/// The address of the external network, which is every host's default gateway and name server.
 pub const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const FIRST_HOST: u8 = 11;
 pub(crate) const MOST_HOSTS: u8 = 80;
 
 static BEDS: AtomicU32 = AtomicU32::new(0);
 
-/// A bed cannot be made or changed.
+/// An error in creating or changing a testbed.
 #[derive(Debug, thiserror::Error)]
 pub enum BedError {
     #[error("test hosts require root: run this with sudo")]
@@ -74,7 +74,7 @@ impl From<HostError> for BedError {
     }
 }
 
-/// What all hosts of a bed share.
+/// The state that all hosts of a testbed share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub run: String,
@@ -86,7 +86,7 @@ pub(crate) struct Shared {
     pub names: Vec<(String, String)>,
 }
 
-/// Hosts on a switch of their own. Ends with its process, whatever kills that.
+/// A set of hosts on a private switch. It shuts down when its process exits, even if that is killed.
 #[derive(Debug)]
 pub struct Bed {
     hosts: Vec<Host>,
@@ -95,14 +95,14 @@ pub struct Bed {
 }
 
 impl Bed {
-    /// Makes the switch and the outside and boots every host; no agent runs yet.
+    /// Creates the switch and the external network, and boots every host. No agent runs yet.
     pub fn create(config: BedConfig) -> Result<Bed, BedError> {
         let bed = Bed::powered_off(config)?;
         bed.hosts.iter().try_for_each(Host::boot)?;
         Ok(bed)
     }
 
-    /// Creates the switch and the outside, and boots no host.
+    /// Creates the switch and the external network without booting any host.
     pub(crate) fn powered_off(config: BedConfig) -> Result<Bed, BedError> {
         if !nix::unistd::geteuid().is_root() {
             return Err(BedError::NotRoot);
@@ -144,7 +144,7 @@ impl Bed {
         &self.outside
     }
 
-    /// Unique among all beds of the machine.
+    /// An ID that is unique among all testbeds on this machine.
     pub fn run_id(&self) -> &str {
         &self.shared.run
     }
@@ -153,7 +153,7 @@ impl Bed {
         &self.shared.config.directory
     }
 
-    /// Everything that the agent of a host has printed, over all its lives.
+    /// The output of a host's agent, across all its restarts.
     pub fn logs(&self, host: &str) -> Result<String, BedError> {
         let path = self.host(host)?.log_path();
         let bytes = std::fs::read(&path)
@@ -163,8 +163,8 @@ impl Bed {
             .map_err(|source| BedError::File { path, source })
     }
 
-    /// Nothing passes between hosts of different groups; who is in no group ("outside" too) reaches all.
-    /// Replaces earlier cuts.
+    /// Drops all traffic between hosts of different groups. A host that is in no group (also "outside") can still reach
+    /// all others. Replaces earlier cuts.
     pub fn partition(&self, groups: &[&[&str]]) -> Result<(), BedError> {
         let mut pairs = BTreeSet::new();
         for (i, group) in groups.iter().enumerate() {
@@ -179,13 +179,13 @@ impl Bed {
         Ok(self.shared.switch.set_cuts(pairs)?)
     }
 
-    /// Drops what `from` sends to `to`; the other direction stays. Adds to earlier cuts.
+    /// Drops traffic from `from` to `to`, in that direction only. Adds to earlier cuts.
     pub fn cut(&self, from: &str, to: &str) -> Result<(), BedError> {
         let pair = (self.port(from)?, self.port(to)?);
         Ok(self.shared.switch.add_cut(pair)?)
     }
 
-    /// Takes all cuts away.
+    /// Removes all partitions and cuts.
     pub fn heal(&self) -> Result<(), BedError> {
         Ok(self.shared.switch.set_cuts(BTreeSet::new())?)
     }
@@ -196,7 +196,7 @@ impl Bed {
 }
 
 impl Drop for Bed {
-    /// Kills the hosts; data goes unless it is to be kept, logs stay.
+    /// Kills the hosts and deletes their data, unless `keep` is set. Logs are always kept.
     fn drop(&mut self) {
         for host in &self.hosts {
             if let Err(error) = host.end() {
@@ -218,6 +218,6 @@ impl Drop for Bed {
 
 fn host_address(index: u8) -> Ipv4Addr {
     let last = FIRST_HOST + index;
-    // The outside sits in the middle of the range.
+    // Skips .100, the address of the external network.
     Ipv4Addr::new(10, 77, 0, if last >= 100 { last + 1 } else { last })
 }

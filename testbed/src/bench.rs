@@ -42,7 +42,7 @@ const SEPARATE: &[(&str, Benchmark)] = &[
     ("changes", changes::run),
 ];
 
-/// What can be named, for people.
+/// The list of benchmarks, as shown to the user.
 pub const PARTS: &str = "Benchmarks:
   start      time from applying a one-replica Deployment to Running
   scale      scaling from 1 to 30 replicas on three hosts
@@ -81,7 +81,7 @@ Arguments after 'store':
   ours                   skip etcd
   NUMBER                 number of concurrent clients, instead of 1, 16, 64 and 256";
 
-/// A bench could not be done.
+/// Why a benchmark failed to run.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     #[error(transparent)]
@@ -100,19 +100,19 @@ pub enum BenchError {
     Unknown(String),
 }
 
-/// What to run and with what.
+/// Which benchmarks to run, and their inputs.
 #[derive(Debug, Clone)]
 pub struct BenchConfig {
     pub directory: PathBuf,
-    /// An archive whose image can sleep, and the image's name.
+    /// The archive of an image that has `sleep`, and the image's name.
     pub archive: PathBuf,
     pub image: String,
-    /// Which benches; all where empty.
+    /// The benchmarks to run. Empty means all.
     pub only: Vec<String>,
 }
 
 impl BenchConfig {
-    /// All benches, with the small image, which is made here.
+    /// A configuration for all benchmarks. Writes the small test image to `directory`.
     pub fn small(directory: &std::path::Path) -> std::io::Result<BenchConfig> {
         std::fs::create_dir_all(directory)?;
         let archive = directory.join("small.tar");
@@ -122,7 +122,7 @@ impl BenchConfig {
     }
 }
 
-/// A bed with a cluster on three hosts and the image on every one.
+/// A testbed with a three-node cluster and the image on every node.
 pub struct Cluster {
     pub bed: Bed,
     pub image: String,
@@ -143,7 +143,8 @@ impl Cluster {
         Cluster::form_with(name, directory, 3, |_| Ok(()))
     }
 
-    /// The same among so many hosts, the three made ready by `prepare` before their agents start; those after them have no agent yet.
+    /// Like `form`, with `hosts` hosts. `prepare` runs on the first three before their agents start. The remaining
+    /// hosts have no agent yet.
     pub fn form_with(
         name: &str,
         directory: &std::path::Path,
@@ -153,7 +154,7 @@ impl Cluster {
         Cluster::form_by(BedConfig::new(name, hosts, directory), prepare)
     }
 
-    /// Three hosts of another build of `skein`.
+    /// Forms a three-node cluster with another build of `skein`.
     pub fn form_of(name: &str, directory: &std::path::Path, skein: PathBuf) -> Result<Cluster, BenchError> {
         let settings = BedConfig { skein: Some(skein), ..BedConfig::new(name, 3, directory) };
         Cluster::form_by(settings, |_| Ok(()))
@@ -163,7 +164,7 @@ impl Cluster {
         mut settings: BedConfig,
         prepare: impl Fn(&Host) -> Result<(), BenchError>,
     ) -> Result<Cluster, BenchError> {
-        // For the traces: a line for each round of planning and each step of a pod.
+        // Traces need a log line for each planning round and each step of a pod.
         settings
             .env
             .push(("SKEIN_LOG".into(), "info,agent::controllers=debug,agent::node::worker=debug".into()));
@@ -195,7 +196,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Lets a host join, by a token of its own.
+    /// Joins a host to the cluster with a new token.
     fn join(&self, host: &Host, options: &[&str]) -> Result<(), BenchError> {
         let words = ["skein", "token", "create"].iter().chain(options).copied();
         let text = self.host(0).ok(words)?;
@@ -232,14 +233,14 @@ impl Cluster {
         Ok(self.api(index).get("/skein/v1/cluster")?)
     }
 
-    /// Index of the host that leads.
+    /// The index of the leader's host.
     pub fn leader(&self) -> Result<usize, BenchError> {
         let status = self.status(0)?;
         let name = status["leader"].as_str().unwrap_or("");
         Ok(self.bed.hosts().iter().position(|host| host.name() == name).unwrap_or(0))
     }
 
-    /// Pods of an application that run.
+    /// The number of an application's running pods.
     pub fn running(&self, app: &str) -> Result<usize, BenchError> {
         let list = self.api(0).get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}"))?;
         let items = list["items"].as_array().into_iter().flatten();
@@ -260,7 +261,7 @@ impl Cluster {
         })
     }
 
-    /// Polls until it holds; errors on the way count as "not yet".
+    /// Polls until `test` returns true. Errors count as "not yet".
     pub fn wait(&self, what: &str, test: impl Fn() -> Result<bool, BenchError>) -> Result<(), BenchError> {
         let limit = Duration::from_secs(60);
         let found =
@@ -284,14 +285,14 @@ pub fn spread(mut times: Vec<f64>) -> String {
     }
 }
 
-/// A figure in kilobytes of a file of /proc.
+/// Reads a value in kilobytes from a /proc file.
 fn kilobytes(path: &str, name: &str) -> f64 {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse().ok()).unwrap_or(0.0)
 }
 
-/// Runs the benches and prints a line for each figure.
+/// Runs the benchmarks and prints a line for each result.
 pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     if config.only.first().is_some_and(|name| name == "api") {
         return api::run(&config.directory, &config.only[1..]);
@@ -305,7 +306,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     if config.only.first().is_some_and(|name| name == "volumes") {
         return volumes::run(config, &config.only[1..]);
     }
-    // The words after it are its arguments.
+    // The words after `changes` are its arguments.
     let names: Vec<&String> = config.only.iter().take_while(|name| *name != "changes").collect();
     let is_known = |name: &str| KNOWN.contains(&name) || SEPARATE.iter().any(|(known, _)| *known == name);
     if let Some(unknown) = names.into_iter().find(|name| !is_known(name)) {
@@ -326,7 +327,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             "ingress" => ingress::beside_nginx(&cluster)?,
             "run" => {
                 containers::beside_podman(&cluster, &config.archive)?;
-                // Podman's rules and mounts are not to weigh on other figures.
+                // Start a new cluster, so that Podman's rules and mounts do not affect later results.
                 drop(cluster);
                 cluster = Cluster::start(config)?;
             }

@@ -22,7 +22,7 @@ use history::History;
 
 const CLIENTS: u64 = 8;
 
-/// A run that could not be done, or showed something wrong.
+/// A run could not be completed, or found a violation.
 #[derive(Debug, thiserror::Error)]
 pub enum ChaosError {
     #[error(transparent)]
@@ -37,27 +37,27 @@ pub enum ChaosError {
     Wrong { seed: u64, what: String, path: PathBuf },
 }
 
-/// What to run.
+/// The settings of a chaos run.
 #[derive(Debug, Clone)]
 pub struct ChaosConfig {
     pub directory: PathBuf,
     pub hosts: usize,
-    /// None: the rule says how many vote.
+    /// The number of voters. `None` uses the automatic count.
     pub voters: Option<usize>,
     pub seconds: u64,
     pub seed: u64,
 }
 
-/// A run that showed nothing wrong.
+/// The report of a run that found no violation.
 #[derive(Debug)]
 pub struct Report {
     pub text: String,
-    /// How many different sets of voters there were.
+    /// The number of distinct voter sets that were observed.
     pub voter_sets: usize,
     pub obeyed: Obeyed,
 }
 
-/// Runs and judges.
+/// Runs the test and checks its history.
 pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     let cluster = Cluster::start(config.hosts, config.voters, &config.directory.join("bed"))?;
     let began = revision(&cluster)?;
@@ -103,7 +103,7 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
     Ok(Report { text, voter_sets, obeyed })
 }
 
-/// Judges a history that was kept.
+/// Checks a saved history.
 pub fn judge_again(path: &Path) -> Result<String, ChaosError> {
     let failed = |cause| ChaosError::File { path: path.to_owned(), cause };
     let text = std::fs::read(path).map_err(failed)?;
@@ -112,7 +112,8 @@ pub fn judge_again(path: &Path) -> Result<String, ChaosError> {
     Ok(format!("{counts:?}\n{}", wrong.join("\n")))
 }
 
-/// Hurts the cluster until the time is over, then waits until it is whole. Answers how many different sets of voters there were.
+/// Injects faults until the time is up, then waits for the cluster to recover. Returns the number of distinct voter
+/// sets, and which voter changes took effect.
 fn harm(
     config: &ChaosConfig,
     cluster: &Cluster,
@@ -134,7 +135,7 @@ fn harm(
     Ok((harm.voting.len(), harm.obeyed))
 }
 
-/// The newest revision before anybody begins.
+/// The latest revision before the clients start.
 fn revision(cluster: &Cluster) -> Result<u64, ChaosError> {
     let read = || {
         let list = cluster.api(0)?.get("/api/v1/namespaces/default/configmaps").ok()?;

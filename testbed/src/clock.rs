@@ -3,7 +3,7 @@
 pub use scenario::clock::{now, poll, thread, threads};
 use tokio::task::JoinSet;
 
-/// Starts a task of a bench. It ends with the bench's runtime.
+/// Spawns a benchmark task, which ends with the benchmark's runtime.
 #[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts tasks")]
 pub fn spawn<F>(future: F)
 where
@@ -12,7 +12,7 @@ where
     tokio::spawn(future);
 }
 
-/// Starts a task of a set, which waits for it or ends it.
+/// Spawns a task in a `JoinSet`, which awaits or aborts it.
 #[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts tasks")]
 pub fn spawn_in<F>(tasks: &mut JoinSet<F::Output>, future: F)
 where

@@ -209,7 +209,7 @@ impl Cluster {
         self.inner.driver.ok(host, &["skein", "image", "load"], archive, LOAD_TIMEOUT).map(drop)
     }
 
-    /// The leader, as the best-connected nodes see it.
+    /// The leader, according to the best-connected nodes.
     pub fn leader(&self) -> Option<String> {
         self.inner.roles().map(|(leader, _)| leader)
     }
@@ -239,7 +239,7 @@ impl Cluster {
         self.inner.inject(fault, rng)
     }
 
-    /// The active network and disk faults, in the words that inject them.
+    /// The active network and disk faults, as the commands that inject them.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.inner.network.describe();
         for (node, host) in lock(&self.inner.records).iter().zip(self.inner.bed.hosts()) {
@@ -288,7 +288,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// A relay may hold `inner` a moment longer, and the process may exit before it lets go.
+    /// A relay may hold `inner` briefly, and the process could exit before it is released.
     fn drop(&mut self) {
         self.listeners.clear();
         let _ = fs::remove_file(self.directory().join(KUBECONFIG));

@@ -28,9 +28,9 @@ const EVENT_LINES: usize = 20;
 #[derive(Debug, Clone)]
 pub struct DemoConfig {
     pub directory: PathBuf,
-    /// End by itself.
+    /// Exit after the last step instead of leaving the cluster running.
     pub once: bool,
-    /// Leave everything as it is when a step fails, until Ctrl-C.
+    /// If a step fails, keep the cluster running until Ctrl-C.
     pub hold: bool,
 }
 
@@ -39,7 +39,7 @@ pub fn directory() -> PathBuf {
     images::cache().join("demo")
 }
 
-/// Runs the demo; the exit code tells whether every step held.
+/// Runs the demo. The exit code shows whether every step passed.
 pub fn run(config: &DemoConfig) -> ExitCode {
     let begun = crate::clock::now();
     let transcript = Transcript::on_stdout(begun);
@@ -142,7 +142,7 @@ fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
     });
 }
 
-/// Says how to look around, then waits for Ctrl-C.
+/// Prints how to explore the cluster, then waits for Ctrl-C.
 fn leave_running(cluster: &Cluster<'_>, config: &DemoConfig) {
     let program = std::env::current_exe().unwrap_or_else(|_| "testbed".into());
     let program = program.display();

@@ -30,10 +30,10 @@ use link::Link;
 
 const BOOT_LIMIT: Duration = Duration::from_secs(10);
 const DEATH_LIMIT: Duration = Duration::from_secs(10);
-/// Where a host sees the skein binary.
+/// The path of the skein binary inside a host.
 const SKEIN: &str = "/usr/local/bin/skein";
 
-/// Something a host was told did not work.
+/// An operation on a host failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     #[error("{0} is down: boot it first")]
@@ -63,13 +63,13 @@ pub enum HostError {
 /// How a host dies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// As in a power cut: peers never hear of it again, no FIN, no RST, no ICMP.
+    /// As in a power cut: peers get no FIN, RST or ICMP error.
     Silent,
-    /// The kernel still says goodbye for the processes that die.
+    /// The link stays up, so the kernel still closes the connections of the killed processes.
     LinkUp,
 }
 
-/// A machine made of namespaces; up or down. Usable from several threads.
+/// A simulated machine made of namespaces, which is up or down. It can be used from several threads.
 #[derive(Debug)]
 pub struct Host {
     name: String,
@@ -111,12 +111,12 @@ impl Host {
         self.port.clone()
     }
 
-    /// The machine's path of what the host has at /var/lib/skein. Outlives a kill.
+    /// The path on this machine of the host's /var/lib/skein. It survives a kill.
     pub fn data_path(&self) -> PathBuf {
         self.directory().join("data")
     }
 
-    /// The machine's path of what the host has at /srv. Outlives a kill.
+    /// The path on this machine of the host's /srv. It survives a kill.
     pub fn srv_path(&self) -> PathBuf {
         self.directory().join("srv")
     }
@@ -138,12 +138,12 @@ impl Host {
         self.lock().is_some()
     }
 
-    /// The pid of the host's init as the machine sees it.
+    /// The PID of the host's init in this machine's PID namespace.
     pub fn init_pid(&self) -> Result<i32, HostError> {
         self.with_running(|running| running.init.id().cast_signed())
     }
 
-    /// Starts the host: what it had on disk, an empty /run, no agent.
+    /// Boots the host with its existing disk contents, an empty /run and no agent.
     pub fn boot(&self) -> Result<(), BedError> {
         let mut running = self.lock();
         if running.is_some() {
@@ -164,7 +164,7 @@ impl Host {
         Ok(())
     }
 
-    /// Ends the host and all that runs on it, at once. Data stays.
+    /// Immediately kills the host and all its processes. Its data is kept.
     pub fn kill(&self, kind: Kind) -> Result<(), HostError> {
         let mut guard = self.lock();
         if guard.is_none() {
@@ -176,18 +176,18 @@ impl Host {
         guard.take().map_or(Ok(()), |running| self.bury(running))
     }
 
-    /// For the bed's end: no error if it is down.
+    /// Kills the host when the testbed shuts down. It is not an error if the host is already down.
     pub(crate) fn end(&self) -> Result<(), HostError> {
         let running = self.lock().take();
         running.map_or(Ok(()), |running| self.bury(running))
     }
 
-    /// A command for the host, to be given more before it runs.
+    /// Builds a command for the host, which can be configured further before it runs.
     pub fn command<S: AsRef<str>>(&self, argv: impl IntoIterator<Item = S>) -> Command<'_> {
         Command::new(self, argv.into_iter().map(|a| a.as_ref().to_owned()).collect())
     }
 
-    /// Runs a command to its end; killed after half a minute.
+    /// Runs a command to completion, and kills it after 30 seconds.
     pub fn run<S: AsRef<str>>(&self, argv: impl IntoIterator<Item = S>) -> Result<Output, HostError> {
         self.command(argv).run()
     }
@@ -202,7 +202,7 @@ impl Host {
         self.command(argv).spawn()
     }
 
-    /// Runs a closure with the host's network; sockets that it makes survive the host's processes.
+    /// Runs a closure in the host's network namespace. Sockets that it creates outlive the host's processes.
     pub fn within<T: Send>(&self, act: impl FnOnce() -> T + Send) -> Result<T, HostError> {
         let network = self.with_running(|running| Arc::clone(&running.network))?;
         namespace::within(network.as_fd(), act).map_err(|source| self.io("entering its network", source))
@@ -213,7 +213,7 @@ impl Host {
         self.within(|| TcpStream::connect_timeout(&to, limit))
     }
 
-    /// The machine's pid of a process that the host knows as `pid`.
+    /// Translates a PID inside the host to this machine's PID namespace.
     pub fn machine_pid(&self, pid: i32) -> Result<Option<i32>, HostError> {
         let init = self.init_pid()?;
         let own = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
@@ -223,7 +223,7 @@ impl Host {
         Ok(pids.find(|outer| own(*outer) == namespace && inner_pid(*outer) == Some(pid)))
     }
 
-    /// Starts the init in namespaces of its own, from a thread that has nothing else to do there.
+    /// Starts the init in new namespaces, from a dedicated thread.
     fn start_init(&self) -> Result<Running, BedError> {
         let io = |source| self.io("starting its init", source);
         let flags = SockFlag::SOCK_CLOEXEC;
@@ -276,7 +276,7 @@ impl Host {
         namespace::ip(network, &lines)
     }
 
-    /// Kills init, with it everything of its pid namespace, and removes what the host leaves.
+    /// Kills the init, and with it every process in its PID namespace, then cleans up after the host.
     fn bury(&self, mut running: Running) -> Result<(), HostError> {
         running.init.kill().map_err(|source| self.io("killing its init", source))?;
         let (run, name) = (&self.shared.run, &self.name);
@@ -291,7 +291,7 @@ impl Host {
         drop(running);
         self.shared.switch.unplug(&self.port);
         cgroups::remove_host(run, name)?;
-        // Nothing depends on it: a later bed looks at start times.
+        // A failure is harmless: a later testbed also compares start times.
         let _ = self.shared.record.remove_init(name);
         Ok(())
     }

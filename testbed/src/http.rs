@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-/// Asking failed.
+/// A request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("no agent at {}: {cause}", path.display())]
@@ -21,14 +21,14 @@ pub enum HttpError {
     Refused { code: u16, message: String },
 }
 
-/// What an answer begins with.
+/// The status and relevant headers of a response.
 struct Head {
     code: u16,
     chunked: bool,
     warned: bool,
 }
 
-/// Asks the agent behind one socket.
+/// A client for one agent's socket.
 #[derive(Debug, Clone)]
 pub struct Api {
     socket: PathBuf,
@@ -41,7 +41,7 @@ impl Api {
         Api { socket: root.join("run/skein/agent.sock"), patience: Duration::from_secs(60) }
     }
 
-    /// Waits no longer than this for the next bytes of an answer.
+    /// Sets the read timeout for responses.
     pub fn patient(self, patience: Duration) -> Api {
         Api { patience, ..self }
     }
@@ -79,12 +79,12 @@ impl Api {
         }
     }
 
-    /// One request with its JSON answer; answers of 400 and above are errors.
+    /// Sends a request and returns its JSON response. A status of 400 or above is an error.
     pub fn ask(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<Value, HttpError> {
         self.answer(method, path, content_type, body).map(|(value, _)| value)
     }
 
-    /// Gets it, and whether the answer had a `Warning` header.
+    /// Sends a GET, and also returns whether the response had a `Warning` header.
     pub fn get_warned(&self, path: &str) -> Result<(Value, bool), HttpError> {
         self.answer("GET", path, "application/json", "")
     }
@@ -129,7 +129,7 @@ impl Api {
         self.ask("DELETE", path, "application/json", "")
     }
 
-    /// A watch; its events come one by one until it ends.
+    /// Starts a watch, and returns an iterator over its events.
     pub fn watch(&self, path: &str) -> Result<Events, HttpError> {
         let (Head { code, .. }, reader) = self.send("GET", path, "application/json", "")?;
         if code == 200 {

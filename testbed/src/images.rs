@@ -26,13 +26,13 @@ pub use postgres::{postgres, postgres_with_python};
 
 const SUITE: &str = "bookworm";
 const PACKAGES: &str = "nginx-light,redis-server";
-/// To be raised when the way of building changes.
+/// Increment this when the build procedure changes.
 const RECIPE: u32 = 1;
 
 pub const WEB: &str = "docker.io/library/demo-web:1";
 pub const REDIS: &str = "docker.io/library/demo-redis:1";
 
-/// Answers with the pod's name, which is its host name.
+/// Responds with the pod's name, which is its host name.
 const NGINX_CONF: &str = "\
 worker_processes 1;
 daemon off;
@@ -48,7 +48,7 @@ http {
 }
 ";
 
-/// The images could not be made.
+/// An error in building the images.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     #[error(transparent)]
@@ -63,13 +63,13 @@ pub enum ImageError {
     Unknown { name: String },
 }
 
-/// Where the archives are.
+/// The paths of the image archives.
 #[derive(Debug, Clone)]
 pub struct Images {
     pub directory: PathBuf,
     pub web: PathBuf,
     pub redis: PathBuf,
-    /// How long building took; none when they were there.
+    /// How long the build took; `None` if the images were cached.
     pub built: Option<Duration>,
 }
 
@@ -88,7 +88,7 @@ pub fn cache() -> PathBuf {
         .unwrap_or_else(|| PathBuf::from("/var/lib/skein-testbed"))
 }
 
-/// The archives, made now if the cache does not have them. Several processes may ask at once.
+/// Returns the archives, building them if they are not cached. Several processes may call this concurrently.
 pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     let directory = cache.join("images").join(key());
     let _held = lock(&directory)?;

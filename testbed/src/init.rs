@@ -23,9 +23,9 @@ use crate::clock;
 use crate::sys;
 use crate::wire::{self, End, Order, Report, Setup};
 
-/// After an agent died; systemd's RestartSec of our unit.
+/// The delay before a dead agent is restarted. It matches `RestartSec` in skein's systemd unit.
 const RESTART_AFTER: Duration = Duration::from_millis(200);
-/// CAP_SYS_MODULE, CAP_SYS_BOOT, CAP_SYS_TIME: what would reach beyond the host.
+/// CAP_SYS_MODULE, CAP_SYS_BOOT and CAP_SYS_TIME, whose effects would reach beyond the host.
 const DROPPED_CAPABILITIES: [u32; 3] = [16, 22, 25];
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const ENVIRONMENT: [(&str, &str); 4] =
@@ -41,12 +41,12 @@ struct Agent {
 }
 
 struct Init {
-    /// Group leaders of the commands that run, by the bed's number for them.
+    /// The process group leaders of the running commands, by command ID.
     commands: BTreeMap<u64, Pid>,
     agent: Option<Agent>,
 }
 
-/// Runs as pid 1 of a new host; standard input is the control socket. Returns when the bed is gone.
+/// Runs as PID 1 of a new host, with the control socket as standard input. Returns when the testbed closes the socket.
 pub fn main(setup: &str) -> io::Result<()> {
     let control = io::stdin().as_fd().try_clone_to_owned()?;
     let mut signals = SigSet::empty();
@@ -64,7 +64,7 @@ pub fn main(setup: &str) -> io::Result<()> {
     serve(control.as_fd(), &children)
 }
 
-/// A TCP server for tests that need somebody to talk to inside a host: says back what it hears.
+/// A TCP echo server, for tests that need a peer inside a host.
 pub fn echo(address: &str) -> io::Result<()> {
     let listener = std::net::TcpListener::bind(address)?;
     println!("listening");
@@ -149,7 +149,7 @@ impl Init {
         }
     }
 
-    /// Collects everything that ended, also orphans that nobody waits for.
+    /// Reaps all exited children, including orphans.
     fn reap(&mut self) -> Vec<Report> {
         let mut reports = Vec::new();
         loop {

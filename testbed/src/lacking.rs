@@ -32,7 +32,7 @@ impl Syncs {
         }
     }
 
-    /// Whether the call is for one of these.
+    /// Whether the intercepted call is a sync of this type.
     fn is(self, held: &Held) -> bool {
         let file = format!("/proc/{}/fd/{}", held.thread, held.args[0]);
         match self {
@@ -43,12 +43,12 @@ impl Syncs {
     }
 }
 
-/// Becomes this program, on a disk whose data cannot be synced any more: `fdatasync` answers EIO. Returns only with an error.
+/// Executes the program on a simulated failing disk: `fdatasync` returns EIO. Returns only with an error.
 pub fn without_sync(argv: &[String]) -> io::Error {
     become_with(argv, || sys::fail_calls(Syncs::Data.call(), libc::EIO))
 }
 
-/// Becomes this program, on a disk that can sync this for as long as a file is not there. Returns only with an error.
+/// Executes the program with syncs of this type failing while the file `there` exists. Returns only with an error.
 pub fn without_sync_once(what: Syncs, there: PathBuf, argv: &[String]) -> io::Error {
     let decide = move |listener: &OwnedFd, held: &Held| match what.is(held) && there.exists() {
         true => sys::refuse(listener, held, libc::EIO),
@@ -57,7 +57,8 @@ pub fn without_sync_once(what: Syncs, there: PathBuf, argv: &[String]) -> io::Er
     become_with(argv, || supervise(&[what.call()], decide))
 }
 
-/// Becomes this program, on a disk that takes so long over each sync of data for as long as this file is there. Returns only with an error.
+/// Executes the program with each `fdatasync` delayed by `pause` while the file `there` exists. Returns only with an
+/// error.
 pub fn slow_sync(there: PathBuf, pause: Duration, argv: &[String]) -> io::Error {
     let decide = move |listener: &OwnedFd, held: &Held| {
         if there.exists() {
@@ -86,21 +87,21 @@ pub fn delay_syncs(file: PathBuf, argv: &[String]) -> io::Error {
     become_with(argv, || supervise(&[libc::SYS_fsync, libc::SYS_fdatasync], decide))
 }
 
-/// Ends the ext4 filesystem that holds this file or directory, as when its disk is pulled out: all that is asked of it fails, reads too,
-/// until it was unmounted and mounted again. What waits in memory is not written.
+/// Shuts down the ext4 filesystem that holds this path, as if its disk were unplugged. All operations, including reads,
+/// fail until it is unmounted and mounted again. Unwritten data in memory is lost.
 pub fn pull_out(inside: &Path) -> io::Result<()> {
     sys::shut_down_filesystem(&File::open(inside)?)
 }
 
-/// Becomes this program, on a kernel without netfilter's netlink (CONFIG_NETFILTER_NETLINK, and nf_tables with it).
+/// Executes the program as if the kernel lacked netfilter's netlink (CONFIG_NETFILTER_NETLINK, and so nf_tables).
 /// Returns only with an error.
 pub fn without_netfilter(argv: &[String]) -> io::Error {
     become_with(argv, || sys::lack_sockets(libc::AF_NETLINK, libc::NETLINK_NETFILTER))
 }
 
-/// Becomes this program, on a kernel without VXLAN devices (CONFIG_VXLAN). What the program asks over netlink is held by a
-/// supervisor, which turns the name of that kind of device into one that no kernel has: the answer is the kernel's own.
-/// Returns only with an error.
+/// Executes the program as if the kernel lacked VXLAN devices (CONFIG_VXLAN). A supervisor intercepts its netlink
+/// requests and replaces the device kind with an unknown one, so the error comes from the kernel itself. Returns only
+/// with an error.
 pub fn without_vxlan(argv: &[String]) -> io::Error {
     become_with(argv, || supervise(&[libc::SYS_sendto], |listener, held| pass_one(listener, held, "vxlan")))
 }
@@ -112,7 +113,7 @@ pub fn without_wireguard(argv: &[String]) -> io::Error {
     })
 }
 
-/// Takes away what is to be lacking, then becomes the program. Returns only with an error.
+/// Calls `take_away` to disable a feature, then executes the program. Returns only with an error.
 fn become_with(argv: &[String], take_away: impl FnOnce() -> io::Result<()>) -> io::Error {
     let Some((program, args)) = argv.split_first() else { return io::Error::other("an empty command") };
     match take_away() {
@@ -121,7 +122,7 @@ fn become_with(argv: &[String], take_away: impl FnOnce() -> io::Result<()>) -> i
     }
 }
 
-/// Starts the supervisor, which decides about each call of these numbers, then puts this process under it.
+/// Forks a supervisor that handles these system calls with `decide`, and installs the filter that sends them to it.
 fn supervise(numbers: &[libc::c_long], decide: impl Fn(&OwnedFd, &Held) -> io::Result<()>) -> io::Result<()> {
     let (mut from_us, mut to_supervisor) = io::pipe()?;
     let (mut ready, mut to_us) = io::pipe()?;
@@ -137,24 +138,24 @@ fn supervise(numbers: &[libc::c_long], decide: impl Fn(&OwnedFd, &Held) -> io::R
         {
             drop(to_us);
             while sys::has_held_call(&listener) {
-                // One whose thread was killed meanwhile is gone.
+                // This fails harmlessly if the calling thread was killed in the meantime.
                 let _ = sys::held_call(&listener).and_then(|held| decide(&listener, &held));
             }
         }
         std::process::exit(0);
     }
     let listener = sys::hold_calls(numbers)?;
-    // The pipe is written by `write`, which nobody holds.
+    // The pipe uses `write`, which the filter does not intercept.
     to_supervisor.write_all(&listener.as_raw_fd().to_le_bytes())?;
     drop(to_us);
-    // Ours ends with the exec: the supervisor must have its copy by then.
+    // Our descriptor is closed on exec, so wait until the supervisor has its copy.
     ready.read_exact(&mut [0])
 }
 
-/// The longest message that is looked into.
+/// The maximum number of bytes that are inspected in a message.
 const LOOKED_AT: usize = 4096;
 
-/// Lets one held message go, changed if it asks for a device of this kind.
+/// Resumes an intercepted `sendto`, after altering its message if that requests a device of this kind.
 fn pass_one(listener: &OwnedFd, held: &Held, kind: &str) -> io::Result<()> {
     let [_, address, length, ..] = held.args;
     let path = format!("/proc/{}/mem", held.thread);

@@ -7,7 +7,7 @@ use std::process::{Command, ExitStatus};
 use crate::bench::{BenchConfig, BenchError, Cluster};
 use crate::small_image;
 
-/// Runs a command with an administrator's file in `KUBECONFIG` and the small image on every host.
+/// Runs a command with an administrator's kubeconfig in `KUBECONFIG`, and the small image on every host.
 pub fn run(directory: &Path, command: &[String]) -> Result<ExitStatus, BenchError> {
     let cluster = Cluster::start(&BenchConfig::small(directory)?)?;
     let kubeconfig = cluster.bed.directory().join("kubeconfig");

@@ -203,7 +203,7 @@ fn bench(only: Vec<String>) -> io::Result<()> {
     bench::run(&config).map_err(io::Error::other)
 }
 
-/// A bed for the test of a bed that is killed: prints its run and its inits, then sleeps.
+/// For the test that kills a testbed's process: creates a testbed, prints its run ID and init PIDs, then sleeps.
 fn hold(directory: PathBuf) -> io::Result<()> {
     let bed =
         testbed::Bed::create(testbed::BedConfig::new("hold", 2, directory)).map_err(io::Error::other)?;

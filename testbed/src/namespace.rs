@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::sys;
 
-/// A tool (`ip`, `nft`) did not do what it was told inside a namespace.
+/// A tool (`ip`, `nft`) failed inside a namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
     #[error("{program} cannot be started: {source}; install the package that has it (iproute2, nftables)")]
@@ -19,7 +19,7 @@ pub enum ToolError {
     Refused { program: &'static str, script: String, complaint: String },
 }
 
-/// A network namespace that lasts as long as somebody holds the descriptor.
+/// Creates a network namespace, which exists as long as the descriptor is open.
 pub fn new_network() -> io::Result<OwnedFd> {
     on_own_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -32,7 +32,7 @@ pub fn current_network() -> io::Result<OwnedFd> {
     Ok(File::open("/proc/thread-self/ns/net")?.into())
 }
 
-/// Runs a closure inside a network namespace; sockets that it makes stay there.
+/// Runs a closure in a network namespace. Sockets that it creates stay in that namespace.
 pub fn within<T: Send>(namespace: BorrowedFd<'_>, act: impl FnOnce() -> T + Send) -> io::Result<T> {
     on_own_thread(|| {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
@@ -40,7 +40,7 @@ pub fn within<T: Send>(namespace: BorrowedFd<'_>, act: impl FnOnce() -> T + Send
     })?
 }
 
-/// Runs a closure on a thread that is gone afterwards, with whatever the closure did to it.
+/// Runs a closure on a temporary thread, so that its changes to thread state do not affect the caller.
 pub fn on_own_thread<T: Send>(act: impl FnOnce() -> T + Send) -> io::Result<T> {
     crate::clock::threads(|scope| {
         let thread =
@@ -62,7 +62,7 @@ pub fn tool(
     sys::join_network(&mut command, namespace.try_clone_to_owned().map_err(missing)?);
     let mut child = command.spawn().map_err(missing)?;
     if let Some(mut input) = child.stdin.take() {
-        // A tool that has already given up says why on its standard error.
+        // Ignore write errors: a tool that has already exited reports the reason on standard error.
         let _ = input.write_all(script.as_bytes());
     }
     let output = child.wait_with_output().map_err(missing)?;
@@ -73,7 +73,7 @@ pub fn tool(
     Err(ToolError::Refused { program, script: script.to_owned(), complaint })
 }
 
-/// One `ip` process for several lines.
+/// Runs several `ip` commands, one per line, in a single process.
 pub fn ip(namespace: &impl AsFd, lines: &str) -> Result<(), ToolError> {
     tool(namespace.as_fd(), "ip", &["-batch", "-"], lines)
 }

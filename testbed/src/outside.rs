@@ -14,7 +14,7 @@ use crate::sys;
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
-/// A handle to the outside; clones are the same outside.
+/// A handle to the external network. Clones refer to the same namespace.
 #[derive(Debug, Clone)]
 pub struct Outside {
     namespace: Arc<OwnedFd>,
@@ -25,12 +25,12 @@ impl Outside {
         Outside { namespace }
     }
 
-    /// A path of the namespace for other processes, valid while this one runs.
+    /// A path by which other processes can open the namespace, valid while this process runs.
     pub fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.namespace.as_raw_fd())
     }
 
-    /// Runs a command of the machine with the outside's network; killed after a minute.
+    /// Runs a command of this machine in the external network, and kills it after a minute.
     pub fn run<S: AsRef<str>>(&self, argv: impl IntoIterator<Item = S>) -> io::Result<Output> {
         let argv: Vec<String> = argv.into_iter().map(|a| a.as_ref().to_owned()).collect();
         let (program, args) = argv.split_first().ok_or_else(|| io::Error::other("an empty command"))?;
@@ -40,18 +40,18 @@ impl Outside {
         process::run(command, argv.join(" "), &[], COMMAND_LIMIT)
     }
 
-    /// Makes a command start with the outside's network.
+    /// Makes a command start in the external network.
     pub fn enter(&self, command: &mut Command) -> io::Result<()> {
         sys::join_network(command, self.namespace.try_clone()?);
         Ok(())
     }
 
-    /// Runs a closure with the outside's network, on a thread of its own; sockets that it makes stay there.
+    /// Runs a closure on its own thread in the external network. Sockets that it creates stay in that namespace.
     pub fn within<T: Send>(&self, act: impl FnOnce() -> T + Send) -> io::Result<T> {
         namespace::within(self.namespace.as_fd(), act)
     }
 
-    /// A TCP connection from the outside.
+    /// Opens a TCP connection from the external network.
     pub fn connect(&self, to: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
         self.within(|| TcpStream::connect_timeout(&to, limit))?
     }

@@ -103,7 +103,7 @@ fn invalid(error: impl std::fmt::Display) -> ExitCode {
     ExitCode::from(INVALID)
 }
 
-/// Plays a scenario. Exits with 0 if it held, 1 if it did not, and 2 if it could not start.
+/// Plays a scenario. Exits with 0 if it passed, 1 if it failed, and 2 if it could not start.
 pub fn run(args: &RunArgs) -> ExitCode {
     let scenario = match Scenario::read(&args.file, &Site::testbed(bed::find_skein())) {
         Ok(scenario) => scenario,
@@ -165,7 +165,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
     conduct(&args.common, "chaos-run", &scenario, seed, |session| play::chaos(session, &scenario, &chaos))
 }
 
-/// Starts a cluster, plays on it, and writes the results.
+/// Starts a cluster, runs `play` on it, and writes the results.
 fn conduct(
     args: &CommonArgs,
     default_directory: &str,

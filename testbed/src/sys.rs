@@ -36,7 +36,7 @@ pub fn no_blocked_signals(command: &mut Command) {
     unsafe { command.pre_exec(unblock) };
 }
 
-/// Takes a capability out of the bounding set: nothing that this process executes can have it.
+/// Drops a capability from the bounding set, so that no program that this process executes can have it.
 pub fn drop_capability(capability: u32) -> io::Result<()> {
     // SAFETY: the call takes integers and touches no memory of ours.
     let done = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, libc::c_ulong::from(capability), 0, 0, 0) };
@@ -57,14 +57,14 @@ pub fn create_tap(name: &str) -> io::Result<std::fs::File> {
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(tap) }
 }
 
-/// Takes a descriptor that `recvmsg` has just made for us.
+/// Takes ownership of a descriptor that `recvmsg` has just returned.
 pub fn adopt_fd(fd: RawFd) -> OwnedFd {
     // SAFETY: called once per descriptor of an SCM_RIGHTS message, which belongs to the receiver alone.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// From now on neither this process nor any that it starts can make a socket of this family and protocol: the kernel
-/// answers as one does that was built without it.
+/// Prevents this process and its descendants from creating sockets of this family and protocol. The call fails as it
+/// does on a kernel that was built without them.
 pub fn lack_sockets(family: i32, protocol: i32) -> io::Result<()> {
     let argument = |number: u32| 16 + 8 * number; // struct seccomp_data: nr, arch, instruction pointer, arguments
     let refused = libc::SECCOMP_RET_ERRNO | libc::EPROTONOSUPPORT.cast_unsigned();
@@ -81,7 +81,7 @@ pub fn lack_sockets(family: i32, protocol: i32) -> io::Result<()> {
     filtered(filter)
 }
 
-/// From now on calls of this number fail with this error, here and in all that is started.
+/// Makes this system call fail with this error, in this process and its descendants.
 pub fn fail_calls(number: libc::c_long, error: i32) -> io::Result<()> {
     filtered([
         step(LOAD, 0, 0, 0),
@@ -109,20 +109,20 @@ fn filtered<const N: usize>(mut filter: [libc::sock_filter; N]) -> io::Result<()
     if done { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// A process, so that its descriptors can be taken.
+/// Opens a pidfd, through which the process's descriptors can be copied.
 pub fn open_process(pid: nix::unistd::Pid) -> io::Result<OwnedFd> {
     // SAFETY: the call takes integers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
-    // SAFETY: the kernel has just made the descriptor for us alone.
+    // SAFETY: the kernel has just created the descriptor, and nothing else owns it.
     if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) }) }
 }
 
-/// A copy of another process's descriptor.
+/// Duplicates another process's descriptor.
 pub fn take_fd(process: &OwnedFd, number: RawFd) -> io::Result<OwnedFd> {
     use std::os::fd::AsRawFd;
     // SAFETY: the call takes integers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_getfd, process.as_raw_fd(), number, 0) };
-    // SAFETY: the kernel has just made the descriptor for us alone.
+    // SAFETY: the kernel has just created the descriptor, and nothing else owns it.
     if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) }) }
 }
 
@@ -135,8 +135,8 @@ pub fn fork_child() -> io::Result<bool> {
     }
 }
 
-/// From now on each call of these numbers by this process, and by what it becomes, waits until whoever listens lets it go
-/// (seccomp_unotify(2)).
+/// Intercepts these system calls in this process and the programs that it executes. Each call blocks until the holder
+/// of the returned listener responds (seccomp_unotify(2)).
 pub fn hold_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
     let mut filter = vec![step(LOAD, 0, 0, 0)];
     for number in numbers {
@@ -158,11 +158,11 @@ pub fn hold_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
             &raw const program,
         )
     };
-    // SAFETY: the kernel has just made the descriptor for us alone.
+    // SAFETY: the kernel has just created the descriptor, and nothing else owns it.
     if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) }) }
 }
 
-/// A call that waits.
+/// An intercepted system call that waits for a response.
 #[derive(Clone, Copy)]
 pub struct Held {
     id: u64,
@@ -173,7 +173,7 @@ pub struct Held {
 nix::ioctl_readwrite!(notif_recv, b'!', 0, libc::seccomp_notif);
 nix::ioctl_readwrite!(notif_send, b'!', 1, libc::seccomp_notif_resp);
 
-/// Waits for one; false once nobody is left who could call.
+/// Waits for an intercepted call. Returns false once no process uses the filter any more.
 pub fn has_held_call(listener: &OwnedFd) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     loop {
@@ -186,22 +186,22 @@ pub fn has_held_call(listener: &OwnedFd) -> bool {
     }
 }
 
-/// Takes one.
+/// Receives the next intercepted call.
 pub fn held_call(listener: &OwnedFd) -> io::Result<Held> {
     use std::os::fd::AsRawFd;
-    // SAFETY: a struct of integers, for which all zeros is a value; the kernel asks for zeros.
+    // SAFETY: the struct has only integers, so all zeros is a valid value. The kernel requires it to be zeroed.
     let mut held: libc::seccomp_notif = unsafe { std::mem::zeroed() };
-    // SAFETY: the kernel fills the struct, which is as long as the request's number says.
+    // SAFETY: the kernel fills the struct, whose size matches the one encoded in the ioctl number.
     unsafe { notif_recv(listener.as_raw_fd(), &raw mut held) }?;
     Ok(Held { id: held.id, thread: held.pid, args: held.data.args })
 }
 
-/// Lets it go on as it stands in its process's memory now.
+/// Lets the call proceed, with the arguments as they now are in its process's memory.
 pub fn let_go(listener: &OwnedFd, held: &Held) -> io::Result<()> {
     answer(listener, held, 0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32)
 }
 
-/// It fails with this number; nothing is done.
+/// Fails the call with this errno, without executing it.
 pub fn refuse(listener: &OwnedFd, held: &Held, error: i32) -> io::Result<()> {
     answer(listener, held, -error, 0)
 }
@@ -209,7 +209,7 @@ pub fn refuse(listener: &OwnedFd, held: &Held, error: i32) -> io::Result<()> {
 fn answer(listener: &OwnedFd, held: &Held, error: i32, flags: u32) -> io::Result<()> {
     use std::os::fd::AsRawFd;
     let mut answer = libc::seccomp_notif_resp { id: held.id, val: 0, error, flags };
-    // SAFETY: the kernel reads the struct, which is as long as the request's number says.
+    // SAFETY: the kernel reads the struct, whose size matches the one encoded in the ioctl number.
     match unsafe { notif_send(listener.as_raw_fd(), &raw mut answer) } {
         // The thread was killed while it waited.
         Err(nix::errno::Errno::ENOENT) | Ok(_) => Ok(()),
@@ -217,8 +217,8 @@ fn answer(listener: &OwnedFd, held: &Held, error: i32, flags: u32) -> io::Result
     }
 }
 
-/// Shuts the ext4 filesystem of this file down, as a disk does that is pulled out: each call to it fails from then on, reads too.
-/// Nothing that waits in memory is written. It is whole again when it was unmounted and mounted. (`EXT4_IOC_SHUTDOWN`.)
+/// Shuts down this file's ext4 filesystem (`EXT4_IOC_SHUTDOWN`), as if its disk were unplugged. Every later call fails,
+/// including reads, and unwritten data in memory is lost. It works again after being unmounted and mounted.
 pub fn shut_down_filesystem(of: &std::fs::File) -> io::Result<()> {
     const SHUTDOWN: libc::c_ulong = 0x8004_587d; // _IOR('X', 125, __u32)
     let without_log: u32 = 2;

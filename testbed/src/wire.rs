@@ -15,12 +15,12 @@ use crate::sys;
 /// Larger than any message; a packet that does not fit is refused by `recv`.
 const PACKET_BYTES: usize = 128 * 1024;
 
-/// What a host's root is made of. Given to its init on the command line.
+/// The settings for building a host's root filesystem. They are passed to its init on the command line.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Setup {
     pub hostname: String,
     pub address: String,
-    /// Address of the outside, which is name server and default route.
+    /// The address of the external network, which is the name server and default gateway.
     pub outside: String,
     /// Names and addresses of all hosts, for /etc/hosts.
     pub names: Vec<(String, String)>,
@@ -31,29 +31,29 @@ pub struct Setup {
     pub disk: Option<PathBuf>,
 }
 
-/// A directory or file of the machine that a host sees.
+/// A directory or file of this machine that is bind-mounted into a host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Bind {
     pub source: PathBuf,
-    /// Absolute, as the host sees it.
+    /// The absolute path inside the host.
     pub target: PathBuf,
     pub writable: bool,
 }
 
-/// Bed to init.
+/// A message from the testbed to the init.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Order {
     /// Comes with three descriptors: the command's standard input, output and error.
     Run { id: u64, argv: Vec<String>, env: Vec<(String, String)> },
-    /// To the process group of a command that runs.
+    /// Signals the process group of a running command.
     Signal { id: u64, signal: i32 },
     /// Comes with one descriptor: the log.
     StartAgent { argv: Vec<String>, env: Vec<(String, String)>, restart: bool },
-    /// `for_good` also ends restarting.
+    /// `for_good` also disables restarting.
     SignalAgent { signal: i32, for_good: bool },
 }
 
-/// Init to bed.
+/// A message from the init to the testbed.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Report {
     Ready,
@@ -76,7 +76,7 @@ pub fn send<T: Serialize>(socket: BorrowedFd<'_>, message: &T, fds: &[BorrowedFd
     Ok(())
 }
 
-/// Receives one message; none when the other end is gone.
+/// Receives one message; `None` if the peer has closed the socket.
 pub fn recv<T: DeserializeOwned>(socket: BorrowedFd<'_>) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
     let mut bytes = vec![0; PACKET_BYTES];
     let mut room = nix::cmsg_space!([RawFd; 3]);

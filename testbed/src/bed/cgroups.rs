@@ -15,7 +15,7 @@ use crate::clock;
 const PARENT: &str = "skein-test";
 const REMOVE_LIMIT: Duration = Duration::from_secs(5);
 
-/// A host's cgroups cannot be made or removed.
+/// An error in creating or removing a host's cgroups.
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
     #[error("no cgroup hierarchy is mounted: mount cgroup2 at /sys/fs/cgroup")]
@@ -34,37 +34,37 @@ pub fn parent_of(run: &str, host: &str) -> String {
     format!("/{PARENT}/{run}/{host}")
 }
 
-/// Makes the cgroups of one host.
+/// Creates the cgroups of one host.
 pub fn create(run: &str, host: &str) -> Result<(), CgroupError> {
     let hierarchies = hierarchies();
     if hierarchies.is_empty() {
         return Err(CgroupError::None);
     }
     for hierarchy in hierarchies {
-        // Another bed may remove the empty parent at this moment: once more.
+        // Retry once: another testbed may remove the empty parent concurrently.
         let made = make(&hierarchy, run, host).or_else(|_| make(&hierarchy, run, host));
         made.map_err(|source| CgroupError::Directory { path: hierarchy.mount.clone(), source })?;
     }
     Ok(())
 }
 
-/// Removes the cgroups of one host and whatever still runs in them.
+/// Removes the cgroups of one host, killing any processes left in them.
 pub fn remove_host(run: &str, host: &str) -> Result<(), CgroupError> {
     hierarchies().iter().try_for_each(|h| remove(&h.mount.join(PARENT).join(run).join(host)))
 }
 
-/// Removes the cgroups of a whole bed.
+/// Removes all cgroups of a testbed.
 pub fn remove_run(run: &str) -> Result<(), CgroupError> {
     for hierarchy in hierarchies() {
         let parent = hierarchy.mount.join(PARENT);
         remove(&parent.join(run))?;
-        // Stays while another bed has its directory in it.
+        // This fails harmlessly while another testbed has a directory in it.
         let _ = fs::remove_dir(parent);
     }
     Ok(())
 }
 
-/// Removes what beds left whose process is gone.
+/// Removes the cgroups of testbeds whose process has exited.
 pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
     for hierarchy in hierarchies() {
         let parent = hierarchy.mount.join(PARENT);
@@ -79,7 +79,7 @@ pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
     }
 }
 
-/// All cgroup directories of a run that exist, for tests.
+/// The existing cgroup directories of a run, for tests.
 pub fn of_run(run: &str) -> Vec<PathBuf> {
     hierarchies().iter().map(|h| h.mount.join(PARENT).join(run)).filter(|p| p.exists()).collect()
 }
@@ -101,7 +101,7 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// In v1 a new cpuset has no processors and nothing can run in it.
+/// In cgroup v1, a new cpuset has no CPUs, so nothing can run in it until it copies its parent's.
 fn inherit_cpuset(above: &Path, directory: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         match fs::read_to_string(directory.join(file)) {
@@ -112,7 +112,7 @@ fn inherit_cpuset(above: &Path, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// In v2 the controllers of a directory are those that the one above hands down.
+/// Enables all available controllers for child cgroups. In cgroup v2, a child has only those that its parent enables.
 fn delegate(directory: &Path) {
     let offered = fs::read_to_string(directory.join("cgroup.controllers")).unwrap_or_default();
     for controller in offered.split_whitespace() {
@@ -136,7 +136,7 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
 }
 
 fn remove_tree(directory: &Path) -> io::Result<()> {
-    // A frozen process takes its SIGKILL only once it is thawed.
+    // A frozen process handles SIGKILL only after it is thawed.
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
     for below in directories(directory) {
@@ -153,7 +153,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Lets frozen processes of a host go, so that they can be killed.
+/// Thaws a host's frozen processes, so that they can be killed.
 pub fn thaw(run: &str, host: &str) {
     hierarchies().iter().for_each(|h| thaw_tree(&h.mount.join(PARENT).join(run).join(host)));
 }

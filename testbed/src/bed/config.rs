@@ -10,21 +10,21 @@ use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use super::{BedError, record};
 use crate::wire::Bind;
 
-/// Settings of one bed.
+/// The settings of one testbed.
 #[derive(Debug, Clone)]
 pub struct BedConfig {
-    /// Part of the names of the bed's cgroups.
+    /// Used in the names of the testbed's cgroups.
     pub name: String,
     pub hosts: usize,
-    /// On a disk; the bed's own, wiped when the bed is made. Holds data, logs and a state file.
+    /// Holds data, logs and a state file. It must be on a disk, and is wiped when the testbed is created.
     pub directory: PathBuf,
-    /// The skein binary; found by `SKEIN_BIN` or beside the current executable or on `PATH` where absent.
+    /// The skein binary. By default, it is looked up in `SKEIN_BIN`, next to the current executable, then on `PATH`.
     pub skein: Option<PathBuf>,
-    /// More of the machine's directories to see inside every host.
+    /// Additional directories of this machine to bind-mount into every host.
     pub binds: Vec<Bind>,
-    /// For every agent and command, on top of a clean environment.
+    /// Variables for every agent and command, added to a clean environment.
     pub env: Vec<(String, String)>,
-    /// Whether hosts' data stays when the bed ends.
+    /// Whether to keep the hosts' data when the testbed shuts down.
     pub keep: bool,
 }
 
@@ -41,7 +41,8 @@ impl BedConfig {
         }
     }
 
-    /// The directory made, absolute, on a disk, and free of an earlier bed's remains.
+    /// Creates the directory, makes its path absolute, checks that it is on a disk, and clears an earlier testbed's
+    /// files.
     pub(super) fn prepared(mut self) -> Result<BedConfig, BedError> {
         let file = |path: &Path, source| BedError::File { path: path.to_owned(), source };
         fs::create_dir_all(&self.directory).map_err(|e| file(&self.directory, e))?;
@@ -85,7 +86,7 @@ pub fn find_skein() -> Option<PathBuf> {
     env::var_os("SKEIN_BIN").map(PathBuf::from).or_else(sibling).or_else(on_path)?.canonicalize().ok()
 }
 
-/// A binary of the same build, else of the other profile: tests run from `target/PROFILE/deps`.
+/// Finds a binary in the same build profile, or else in the other one. Tests run from `target/PROFILE/deps`.
 fn beside(exe: &Path, name: &str) -> Option<PathBuf> {
     let here = exe.parent()?;
     let profile = if here.ends_with("deps") { here.parent()? } else { here };

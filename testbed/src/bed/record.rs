@@ -18,7 +18,7 @@ use crate::clock;
 const FILE: &str = "bed.json";
 const KILL_LIMIT: Duration = Duration::from_secs(5);
 
-/// A process that cannot be confused with a later one of the same pid.
+/// A process identified by PID and start time, which is safe against PID reuse.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
 struct Process {
     pid: i32,
@@ -29,11 +29,11 @@ struct Process {
 struct Content {
     run: String,
     owner: Process,
-    /// By host.
+    /// The init processes, by host name.
     inits: BTreeMap<String, Process>,
 }
 
-/// The state file of a bed that runs.
+/// The state file of a running testbed.
 #[derive(Debug)]
 pub struct Record {
     path: PathBuf,
@@ -61,7 +61,7 @@ impl Record {
         })
     }
 
-    /// The bed has ended: the directory stays known as a bed's, without an owner.
+    /// Clears the owner at shutdown. The state file stays, so the directory is still recognized as a testbed's.
     pub fn release(&self) {
         let _ = self.change(|content| content.owner = Process { pid: 0, start: 0 });
     }
@@ -77,7 +77,7 @@ impl Record {
     }
 }
 
-/// Ends what an earlier bed left in this directory and empties it; refuses what is not a bed's.
+/// Kills an earlier testbed's leftover processes and empties its directory. Fails if the directory has other content.
 pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
     let file = |source| BedError::File { path: directory.to_owned(), source };
     let path = directory.join(FILE);
@@ -141,19 +141,19 @@ fn read(directory: &Path) -> Option<Content> {
     serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()
 }
 
-/// The pid of a host's init in whatever bed runs in this directory.
+/// The PID of a host's init in the testbed that runs in this directory.
 pub fn init_of(directory: &Path, host: &str) -> Option<i32> {
     read(directory)?.inits.get(host).filter(|process| lives(process)).map(|process| process.pid)
 }
 
-/// Name of a run without its number: name, pid and start time of this process.
+/// A run ID without its sequence number: the name, and the PID and start time of this process.
 pub fn owner_suffix(name: &str) -> Result<String, BedError> {
     let own = own_process()?;
     let plain: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     Ok(format!("{plain}-{}-{}", own.pid, own.start))
 }
 
-/// Whether the process that a run is named for is still there. Names of another form are nobody's: alive.
+/// Whether the process named in a run ID is still running. IDs in any other format count as alive.
 pub fn owner_lives(run: &str) -> bool {
     let mut parts = run.rsplit('-').skip(1);
     let start = parts.next().and_then(|s| s.parse().ok());
@@ -164,10 +164,10 @@ pub fn owner_lives(run: &str) -> bool {
     }
 }
 
-/// When a process started, in ticks since boot; none if there is no such process.
+/// A process's start time in clock ticks since boot; `None` if it does not exist or has exited.
 pub fn process_start(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold anything; state is the first field behind it, start the twentieth.
+    // The name in parentheses may contain any character. After it, the state is field 1 and the start time field 20.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace();
     let state = fields.next()?;

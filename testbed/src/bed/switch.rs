@@ -18,12 +18,12 @@ table bridge bed {
 }
 ";
 
-/// A bridge and its rules.
+/// A bridge and its packet filter rules.
 #[derive(Debug)]
 pub struct Switch {
     namespace: OwnedFd,
     outside: Arc<OwnedFd>,
-    /// (from port, to port) that are dropped.
+    /// The (source port, destination port) pairs whose traffic is dropped.
     cuts: Mutex<BTreeSet<(String, String)>>,
 }
 
@@ -52,7 +52,7 @@ impl Switch {
 
     /// Connects `eth0` of a namespace to a new port.
     pub fn plug(&self, port: &str, namespace: &OwnedFd) -> Result<(), ToolError> {
-        // A descriptor of ours is a path for `ip`, so the namespace needs no name and no process.
+        // `ip` accepts the /proc path of our descriptor, so the namespace needs no name and no process.
         let peer = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
         let lines = format!(
             "link add {port} type veth peer name eth0 netns {peer}\nlink set {port} master br0\nlink set {port} up\n"
@@ -60,12 +60,12 @@ impl Switch {
         ip(&self.namespace, &lines)
     }
 
-    /// Drops both directions at a port, at once.
+    /// Immediately stops a port's traffic in both directions.
     pub fn silence(&self, port: &str) -> Result<(), ToolError> {
         ip(&self.namespace, &format!("link set {port} nomaster\nlink set {port} down\n"))
     }
 
-    /// Takes the cable of a dead host away; it may have gone with the host's namespace already.
+    /// Deletes a dead host's port. It may already have disappeared with the host's namespace.
     pub fn unplug(&self, port: &str) {
         let _ = ip(&self.namespace, &format!("link del {port}\n"));
     }

@@ -7,7 +7,7 @@ use super::{BenchError, Cluster, spread};
 
 const ROUNDS: usize = 5;
 const BUILDAH: &str = "buildah --root /srv/buildah --runroot /run/buildah";
-/// A thousand small files and 20 MB that do not shrink.
+/// A thousand small files and 20 MB of incompressible data.
 const CONTEXT: &str = "mkdir -p /srv/app/src && cd /srv/app && seq 500000 | split -l 500 - src/ && head -c 20M /dev/urandom > vendor";
 const STEPS: &str = "
 WORKDIR /app

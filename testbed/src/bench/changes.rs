@@ -212,7 +212,7 @@ fn pids(cluster: &Cluster) -> Result<Vec<i32>, BenchError> {
     Ok(all.ok_or_else(|| std::io::Error::other("an agent is not running"))?)
 }
 
-/// Gives up after a minute, so that agents that never rest show in the result.
+/// Times out after a minute, so that agents that never become idle show up in the result.
 fn until_quiet(pids: &[i32]) {
     clock::poll(Duration::from_secs(60), Duration::ZERO, || {
         let before: Vec<f64> = pids.iter().map(|pid| cpu_ms(*pid)).collect();

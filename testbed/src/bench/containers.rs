@@ -23,7 +23,7 @@ network_config_dir = "/srv/podman-networks"
 "#;
 const PODMAN: &str = "env CONTAINERS_CONF=/srv/podman.conf podman --root /srv/podman --runroot /run/podman";
 
-/// How one of the two is told what to do.
+/// The command lines of skein or podman.
 struct Tool {
     name: &'static str,
     run: String,
@@ -57,7 +57,7 @@ pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError
     Ok(())
 }
 
-/// With the image, and tried once.
+/// Sets up podman, loads the image and does one trial run.
 fn podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
     let host = cluster.host(0);
     std::fs::copy(archive, host.srv_path().join("image.tar"))?;
@@ -67,7 +67,7 @@ fn podman(cluster: &Cluster, archive: &Path) -> Result<Tool, BenchError> {
     Ok(Tool { name: "podman", run, remove: format!("{PODMAN} rm -f -t 0") })
 }
 
-/// Milliseconds that a line takes on the first host.
+/// Runs a shell command on the first host and returns its duration in milliseconds.
 pub fn timed(cluster: &Cluster, line: &str) -> Result<f64, BenchError> {
     let began = clock::now();
     cluster.host(0).command(["sh", "-c", line]).limit(LIMIT).ok()?;

@@ -11,7 +11,7 @@ use crate::{Kind, clock};
 const APP: &str = "survivors";
 const ROUNDS: usize = 3;
 
-/// A host that does not lead.
+/// Measures failover after killing a follower's host.
 pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for _ in 0..ROUNDS {
@@ -23,7 +23,7 @@ pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The host that leads.
+/// Measures failover after killing the leader's host.
 pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
     let (mut times, mut writes) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -38,8 +38,8 @@ pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Kills `victim` with six pods over three hosts and watches from `witness`. Answers milliseconds until six run on the others,
-/// and until a write is answered.
+/// Runs six pods on three hosts, kills `victim` and watches from `witness`. Returns the milliseconds until six pods run
+/// on the remaining hosts, and until a write succeeds.
 pub fn kill(
     cluster: &Cluster,
     victim: usize,

@@ -10,7 +10,7 @@ use super::{BenchError, Cluster, kilobytes, start};
 /// Clock ticks per second of /proc/PID/stat on Linux.
 const TICKS: f64 = 100.0;
 
-/// Memory and CPU of the agents at rest, writes at rest, memory of a shim.
+/// Measures the idle agents' memory, CPU and store writes, and the memory of a shim.
 pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
     let length = Duration::from_secs(20);
     let pids: Vec<i32> = (0..3).filter_map(|index| machine_pid(cluster, index)).collect();
@@ -34,11 +34,11 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Memory of the shims of so many pods over three hosts. The shims of one host share the pages of their program.
+/// Measures the shims' memory with `pods` pods on three hosts. The shims on one host share their executable's pages.
 fn shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
     cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "shims", pods))?;
     start::until_running(cluster, 0, "shims", pods as usize)?;
-    // A shim gives memory back once it has had nothing to do for a moment.
+    // A shim releases memory after it has been idle briefly.
     std::thread::sleep(Duration::from_secs(1));
     let shims: Vec<f64> = processes()
         .into_iter()
@@ -51,11 +51,11 @@ fn shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
 }
 
 const BUSY: Duration = Duration::from_secs(120);
-/// Hosts of a crowd.
+/// The number of hosts in the `crowd` benchmark.
 const CROWD: usize = 10;
 
-/// All cores busy for two minutes, on so many hosts as the cluster has: how many members were suspected or called dead, and how
-/// often was a leader elected?
+/// Keeps all cores busy for two minutes, and counts the nodes that were suspected or declared dead, and the leader
+/// elections.
 pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     let stop = AtomicBool::new(false);
     let (mut looks, mut suspected, mut dead) = (0, 0, 0);
@@ -91,7 +91,7 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The same with ten hosts, five of which vote.
+/// Runs `busy` with ten hosts, five of which are voters.
 pub fn crowd(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("bench-crowd", &directory.join("crowd"), CROWD, |_| Ok(()))?;
     for host in cluster.bed.hosts().iter().skip(3) {
@@ -123,14 +123,14 @@ fn processes() -> Vec<i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// Whether a process runs on one of the bed's hosts.
+/// Whether a process runs on one of the testbed's hosts.
 fn is_ours(cluster: &Cluster, pid: i32) -> bool {
     let namespace = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let hosts = cluster.bed.hosts().iter().filter_map(|host| host.init_pid().ok());
     hosts.map(namespace).any(|of_host| of_host.is_some() && of_host == namespace(pid))
 }
 
-/// A shim of one of our pods: executed from the agent's sealed copy with the word `shim`.
+/// Whether a process is a pod's shim, which runs from the agent's sealed copy with the argument `shim`.
 fn is_shim(pid: i32) -> bool {
     let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     line.split(|byte| *byte == 0).any(|word| word == b"shim")

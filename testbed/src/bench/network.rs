@@ -19,7 +19,7 @@ use crate::{Host, clock, namespace};
 const ROUNDS: usize = 5;
 const OBJECTS: &str = "/api/v1/namespaces/default";
 const NAME: &str = "kubernetes.default.svc.cluster.local";
-/// Free on the bed's segment.
+/// An unused address in the testbed's subnet.
 const BALANCER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
 
 pub fn figures(cluster: &Cluster) -> Result<(), BenchError> {
@@ -30,7 +30,7 @@ pub fn figures(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(runtime.block_on(rules())?)
 }
 
-/// From a pod to one on another host. Both run the machine's iperf3.
+/// Measures throughput between pods on different hosts. Both run this machine's iperf3.
 fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
     let shell = |line: &str| cluster.host(0).ok(["sh", "-ec", line]);
     let lent = "-v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro";
@@ -96,7 +96,7 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
         cluster.wait("a response from the next address holder", answers)?;
         times.push(began.elapsed().as_secs_f64() * 1000.0);
         cluster.bed.heal()?;
-        // Until all have heard of each other again.
+        // Wait until the nodes see each other again.
         std::thread::sleep(Duration::from_secs(5));
     }
     println!("load balancer failover, from partition to first response: {}", spread(times));
@@ -104,7 +104,7 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
     cluster.remove("web")
 }
 
-/// Without an agent, in a network namespace of its own.
+/// Measures programming the Service rules, without an agent and in a separate network namespace.
 async fn rules() -> io::Result<()> {
     let own = namespace::new_network()?;
     namespace::ip(&own, "link set lo up\nlink add eth0 up type veth\naddress add 192.0.2.1/24 dev eth0\n")
@@ -131,7 +131,7 @@ async fn rules() -> io::Result<()> {
     Ok(())
 }
 
-/// Services of three endpoints; the address of the very first ends in `first`.
+/// `count` Services with three endpoints each. `first` is the last octet of the first Service's first endpoint.
 fn services(count: u16, first: u8) -> Option<Desired> {
     let service = |n: u16| {
         let [high, low] = n.to_be_bytes();

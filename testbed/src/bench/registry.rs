@@ -15,9 +15,9 @@ const ROUNDS: usize = 5;
 /// Each writes 1.8 GB.
 const COPY_ROUNDS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(300);
-/// The other one's port.
+/// The port of docker-registry.
 const PORT: u16 = 5002;
-/// An image as skopeo keeps it in a directory: four packed layers of 50 MB that nobody has seen before.
+/// Creates an image in skopeo's directory format, with four new, unique compressed layers of 50 MB.
 const MAKE: &str = r#"
 rm -rf /srv/image && mkdir /srv/image && cd /srv/image
 printf 'Directory Transport Version: 1.1\n' > version
@@ -54,7 +54,7 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times: [[Vec<f64>; 2]; 2] = Default::default();
     for round in 0..ROUNDS {
         shell(MAKE)?;
-        // Who begins has a colder disk.
+        // Alternate the order, because the first to run has a colder disk cache.
         for which in [round % 2, 1 - round % 2] {
             let image = format!("docker://{}/bench:{round}", places[which].1);
             times[0][which].push(copy(host, "dir:/srv/image", &image)?);
@@ -70,7 +70,7 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
     to_other_machines(&cluster.directory.with_file_name("copies"))
 }
 
-/// Milliseconds that it takes.
+/// Copies an image with skopeo and returns the duration in milliseconds.
 fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
     let credentials = |place: &str, side: &str| match place.contains("registry.skein") {
         true => vec![format!("--{side}-creds"), "bench:secret".into()],
@@ -112,7 +112,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
                 !layers.iter().any(|layer| host.data_path().join("blobs/sha256").join(layer).exists())
             };
             let takers: Vec<&Host> = hosts.iter().filter(lacks).take(*count).collect();
-            // A third copy, made for a holder that seemed dead, spoils the round.
+            // Skip the round if a third copy was made because a holder seemed dead.
             if takers.len() == *count {
                 times.push(fetch(&takers, &layers)?);
             }
@@ -125,7 +125,7 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Milliseconds until all have the layers: a machine gives out a blob's first byte once it keeps all of it.
+/// Milliseconds until all hosts have the layers. A node serves a blob's first byte only after it has stored all of it.
 fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
     let line = format!(
         "curl -sSf --fail-early -Z --parallel-immediate -r 0-0 --cacert /etc/docker/certs.d/registry.skein:5000/ca.crt \

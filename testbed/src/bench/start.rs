@@ -10,7 +10,7 @@ use crate::clock;
 /// The collection of deployments in the namespace `default`.
 pub const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
-/// A deployment whose containers sleep and end at once when told to.
+/// A Deployment whose containers sleep and have no termination grace period.
 pub fn deployment(image: &str, name: &str, replicas: u32) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
@@ -24,7 +24,7 @@ pub fn deployment(image: &str, name: &str, replicas: u32) -> Value {
     })
 }
 
-/// Milliseconds until `count` pods of an application run, by a watch.
+/// Watches until `count` pods of an application are running, and returns the milliseconds that this took.
 pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -> Result<f64, BenchError> {
     let begun = clock::now();
     let mut running = std::collections::BTreeSet::new();
@@ -52,7 +52,7 @@ pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -
     })
 }
 
-/// A deployment of one replica, image present: from sending it to Running.
+/// Measures the time from creating a one-replica Deployment until it is Running, with the image already present.
 pub fn one(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for round in 0..20 {
@@ -70,7 +70,7 @@ pub fn one(cluster: &Cluster) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// From one replica to thirty.
+/// Measures scaling from one replica to thirty.
 pub fn scale(cluster: &Cluster) -> Result<(), BenchError> {
     let mut times = Vec::new();
     for round in 0..3 {

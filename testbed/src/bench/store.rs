@@ -24,37 +24,37 @@ use super::{BenchError, Cluster, kilobytes};
 use crate::{Bed, Host};
 use load::{Client, Work};
 
-/// What can be named besides numbers.
+/// The valid arguments, apart from client counts.
 pub(super) const KNOWN: [&str; 8] =
     ["writes", "reads", "local", "memory", "kills", "restart", "observers", "ours"];
-/// Clients at once.
+/// The default numbers of concurrent clients.
 const CLIENTS: [usize; 4] = [1, 16, 64, 256];
 /// Length of one round.
 const ROUND: Duration = Duration::from_secs(4);
-/// Rounds per figure; the median counts. One client's writes wait mostly for the disk, whose speed changes from one half minute to the next:
-/// so that both meet the same disk, there are more of them.
+/// Rounds per result, of which the median is reported. A single client's writes mostly wait for the disk, whose speed
+/// varies within half a minute, so they get `ROUNDS_ALONE` rounds to give both systems the same conditions.
 const ROUNDS: usize = 3;
 const ROUNDS_ALONE: usize = 9;
 
-/// Where clients connect and how they prove who they are.
+/// The connection settings and credentials for clients.
 pub struct Access {
     pub tls: std::sync::Arc<rustls::ClientConfig>,
-    /// Where not the address is what the certificate has to name.
+    /// The name to verify in the server's certificate, if it is not the server's address.
     pub server_name: Option<&'static str>,
     pub port: u16,
 }
 
-/// One of the two, on three hosts.
+/// A system under test, skein or etcd, on three hosts.
 pub(super) trait System {
     fn name(&self) -> &'static str;
     fn bed(&self) -> &Bed;
-    /// Starts a member that does not run.
+    /// Starts a stopped member.
     fn start_member(&self, index: usize) -> Result<(), BenchError>;
-    /// New keys of the load so far.
+    /// The number of new keys that the load generator has written.
     fn written(&self) -> &AtomicU64;
-    /// A client of one host; called within the outside's network.
+    /// Connects to one host. Must be called in the external network's namespace.
     fn connect(&self, host: usize) -> impl Future<Output = Result<Client, BenchError>>;
-    /// Index of the host that leads.
+    /// The index of the leader's host.
     fn leader(&self) -> Result<usize, BenchError>;
 
     fn host(&self, index: usize) -> &Host {
@@ -65,21 +65,22 @@ pub(super) trait System {
         Ok(self.host(index).kill_agent(Signal::SIGKILL)?)
     }
 
-    /// The processes of the members that run, as this machine numbers them.
+    /// The PIDs of the running members, in this machine's PID namespace.
     fn pids(&self) -> Vec<i32> {
         let pid = |host: &Host| host.machine_pid(host.agent_pid().ok()??).ok()?;
         self.bed().hosts().iter().filter_map(pid).collect()
     }
 
-    /// A figure of each member's memory (proc_pid_status(5)), in megabytes.
+    /// A memory field of each member's proc_pid_status(5), in megabytes.
     fn memory(&self, field: &str) -> Vec<f64> {
         let megabytes = |pid| kilobytes(&format!("/proc/{pid}/status"), field) / 1000.0;
         self.pids().into_iter().map(megabytes).collect()
     }
 }
 
-/// Runs the named parts: writes, reads, local, memory, kills, restart, observers; all but the last two where none is named. `ours` leaves etcd out,
-/// numbers say how many clients there are. Where `SKEIN_OTHER` names another build of `skein`, its writes and reads are measured instead of etcd's.
+/// Runs the named parts: writes, reads, local, memory, kills, restart, observers. The default is all but the last two.
+/// `ours` skips etcd, and numbers set the client counts. If `SKEIN_OTHER` names another build of `skein`, its writes
+/// and reads are measured instead of etcd's.
 pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
     let number = |name: &String| name.parse::<NonZeroUsize>().ok();
     let counts: Vec<usize> = only.iter().filter_map(number).map(NonZeroUsize::get).collect();
@@ -116,7 +117,7 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
     if wanted("memory")
         && let Some(etcd) = &etcd
     {
-        // Rounds are equally long, so that the faster one holds more by now.
+        // Rounds have a fixed duration, so the faster system has more keys by now.
         fill_up(&ours, etcd)?;
         fill_up(etcd, &ours)?;
         memory("with equal key counts", &ours);
@@ -137,7 +138,7 @@ fn memory<S: System>(when: &str, system: &S) {
     println!("resident MB {when}: {} {all:.0?} (without files {own:.0?}), {keys} keys", system.name());
 }
 
-/// Has the one write, as in a round of many clients, until it holds as many keys as the other.
+/// Writes to `one` with the maximum number of clients until it has as many keys as `other`.
 fn fill_up<A: System + Sync, B: System>(one: &A, other: &B) -> Result<(), BenchError> {
     let keys = |of: &AtomicU64| of.load(Ordering::Relaxed);
     while keys(one.written()) < keys(other.written()) {
@@ -151,7 +152,7 @@ fn fill_up<A: System + Sync, B: System>(one: &A, other: &B) -> Result<(), BenchE
     Ok(())
 }
 
-/// Writes and reads beside those of another system.
+/// Compares skein's writes and reads with those of another system.
 fn beside<S: System + Sync>(
     wanted: &dyn Fn(&str) -> bool,
     clients: &[usize],

@@ -12,7 +12,8 @@ fn of_day_ms(line: &str) -> Option<f64> {
     Some(((hours * 60.0 + minutes) * 60.0 + seconds) * 1_000.0)
 }
 
-/// Prints the lines of all agents that name `name` or a round of planning, from the first that names it to `span_ms` after it.
+/// Prints all agents' log lines that mention `name` or a planning round, for `span_ms` from the first mention of
+/// `name`.
 pub fn print(cluster: &Cluster, name: &str, span_ms: f64) {
     let mut lines: Vec<(f64, String)> = Vec::new();
     for host in cluster.bed.hosts() {

@@ -17,12 +17,12 @@ use crate::http::{Api, HttpError};
 
 const KEYS: u64 = 6;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Longer than the agent's own deadline, so that its word comes first.
+/// The request timeout. It exceeds the agent's own deadline, so that the agent's error arrives first.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Kept between two requests of a client: histories are to be judged, not to be long.
+/// The pause between a client's requests, which keeps the history small enough to check.
 const PAUSE: Duration = Duration::from_millis(8);
 
-/// How new a list has to be.
+/// The freshness that a list requires.
 #[derive(Clone, Copy)]
 enum Wanted {
     Newest,
@@ -30,15 +30,15 @@ enum Wanted {
     AtLeast(u64),
 }
 
-/// What all clients share.
+/// The state that all clients share.
 pub struct Clients<'a> {
     cluster: &'a Cluster,
     began: Instant,
     pub stop: AtomicBool,
-    /// Nobody asks on: lists can be compared. Watches go on.
+    /// Stops new requests, so that lists can be compared. Watches continue.
     pub quiet: AtomicBool,
     next_value: AtomicU64,
-    /// The newest revision that anybody was told.
+    /// The latest revision that any client has seen.
     newest: AtomicU64,
     history: Mutex<History>,
 }
@@ -56,7 +56,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Microseconds since the begin.
+    /// Microseconds since the start of the run.
     pub fn time(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
@@ -70,7 +70,7 @@ impl<'a> Clients<'a> {
         self.history.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many requests were answered until now.
+    /// The number of requests that have completed so far.
     pub fn answered(&self) -> usize {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).calls.len()
     }
@@ -91,10 +91,10 @@ impl<'a> Clients<'a> {
         self.cluster.api(host).map(|api| api.patient(PATIENCE))
     }
 
-    /// Asks one thing after the other, each at some agent, until it is told to stop.
+    /// Sends requests to random agents, one at a time, until stopped.
     pub fn ask_on(&self, number: u64) {
         let mut rng = SmallRng::seed_from_u64(self.seed() ^ (number + 1).wrapping_mul(0x9e37_79b9));
-        // The newest that this client was shown: it takes that along to the next agent.
+        // The latest revision that this client has seen. It carries that over to the next agent.
         let mut seen = self.note_began();
         while !self.stopped() && !self.quiet.load(Ordering::Relaxed) {
             let (host, key) = (rng.random_range(0..self.cluster.len()), rng.random_range(0..KEYS));
@@ -120,7 +120,7 @@ impl<'a> Clients<'a> {
         self.next_value.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Reads whatever one agent has, and swaps that at another one.
+    /// Reads a possibly stale value from one agent, and compare-and-swaps it at another.
     fn swap(&self, reader: usize, writer: usize, key: u64) {
         let Some(api) = self.api(reader) else { return };
         let Ok(map) = api.get(&format!("{MAPS}/hot-{key}?resourceVersion=0")) else { return };
@@ -128,7 +128,7 @@ impl<'a> Clients<'a> {
         self.call(writer, key, Ask::Swap { expected, new: self.fresh() }, Some(revision));
     }
 
-    /// Answers the revision that was told, if one was.
+    /// Sends and records one request. Returns the revision in the response, or 0.
     fn call(&self, host: usize, key: u64, ask: Ask, revision: Option<u64>) -> u64 {
         let Some(api) = self.api(host) else { return 0 };
         let called = self.time();
@@ -141,7 +141,7 @@ impl<'a> Clients<'a> {
         seen
     }
 
-    /// Answers the revision that was shown, if one was.
+    /// Sends and records one list request. Returns the list's revision, or 0.
     fn list(&self, host: usize, wanted: Wanted) -> u64 {
         let Some(api) = self.api(host) else { return 0 };
         let called = self.time();
@@ -160,14 +160,14 @@ impl<'a> Clients<'a> {
         at
     }
 
-    /// Follows all changes from the begin, resuming where it was, each time at some agent.
+    /// Watches all changes from the start, resuming at a random agent each time.
     pub fn follow(&self, number: u64) {
         let mut rng = SmallRng::seed_from_u64(self.seed() ^ (number + 101).wrapping_mul(0x9e37_79b9));
         let mut at = self.note_began();
         while !self.stopped() {
             at = self.watch(rng.random_range(0..self.cluster.len()), at, rng.random_range(1..=3));
         }
-        // The last word: with everything healed, all that was written.
+        // Finally, with all faults healed, catch up with every write.
         for host in 0..self.cluster.len() {
             at = self.watch(host, at, 1);
         }
@@ -177,7 +177,7 @@ impl<'a> Clients<'a> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).began
     }
 
-    /// Resumes at revisions around the newest, past and future.
+    /// Starts watches at revisions shortly before and after the latest.
     pub fn resume(&self, number: u64) {
         let mut rng = SmallRng::seed_from_u64(self.seed() ^ (number + 201).wrapping_mul(0x9e37_79b9));
         while !self.stopped() {
@@ -187,7 +187,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// One watch; answers up to where it has heard.
+    /// Runs one watch, and returns the revision that it reached.
     fn watch(&self, host: usize, from: u64, seconds: u32) -> u64 {
         let path = format!(
             "{MAPS}?watch=1&resourceVersion={from}&timeoutSeconds={seconds}&allowWatchBookmarks=true"
@@ -218,7 +218,7 @@ impl<'a> Clients<'a> {
         heard
     }
 
-    /// Whether a write succeeds at every agent, and all list the same: the cluster is whole again.
+    /// Whether the cluster has recovered: a write succeeds at every agent, and all of them list the same state.
     pub fn is_whole(&self) -> bool {
         let mut shown: Vec<BTreeMap<u64, u64>> = Vec::new();
         for host in 0..self.cluster.len() {
@@ -263,13 +263,13 @@ fn send(api: &Api, key: u64, ask: Ask, revision: Option<u64>) -> Result<Value, H
     }
 }
 
-/// What an answer says about what was asked.
+/// Classifies the outcome of a request from its response.
 fn told(ask: Ask, answer: Result<Value, HttpError>) -> Told {
     match answer {
         Ok(_) if ask == Ask::Delete => Told::Done { value: 0, revision: 0 },
         Ok(map) => match (value_of(&map), revision_of(&map)) {
             (Some(value), Some(revision)) => Told::Done { value, revision },
-            // Cut off within the answer.
+            // The response was truncated.
             _ => Told::Unknown,
         },
         Err(HttpError::Refused { code: 404, .. }) => Told::Absent,

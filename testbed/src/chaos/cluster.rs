@@ -14,12 +14,12 @@ const COMMAND: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
     pub bed: Bed,
-    /// How many vote, when all is well.
+    /// The number of voters in the healthy cluster.
     pub voters: usize,
 }
 
 impl Cluster {
-    /// So many hosts in one cluster, their voters chosen: as many as pinned, or by the rule.
+    /// Forms a cluster of `hosts` nodes, with `pinned` voters or else the automatic count.
     pub fn start(hosts: usize, pinned: Option<usize>, directory: &Path) -> Result<Cluster, ChaosError> {
         let bed = Bed::create(BedConfig::new("chaos", hosts, directory))?;
         let cluster = Cluster { bed, voters: raft_store::autopilot::wanted_voters(hosts, pinned) };
@@ -42,7 +42,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Whether every host knows of as many voters as there are to be, and of a leader.
+    /// Whether every host reports a leader and the expected number of voters.
     pub fn all_vote(&self) -> bool {
         (0..self.len()).all(|index| {
             self.status(index).is_some_and(|status| {
@@ -51,7 +51,7 @@ impl Cluster {
         })
     }
 
-    /// The voters' hosts, as the first one says that answers.
+    /// The indexes of the voters' hosts, according to the first host that responds.
     pub fn voting(&self) -> Vec<usize> {
         let status = (0..self.len()).find_map(|index| self.status(index)).unwrap_or_default();
         (0..self.len())
@@ -62,7 +62,7 @@ impl Cluster {
             .collect()
     }
 
-    /// A command that is typed at one host after the other until it succeeds.
+    /// Retries a command on each host in turn until it succeeds.
     pub fn type_somewhere(&self, words: &[&str]) -> Result<(), ChaosError> {
         self.wait(&words.join(" "), || {
             (0..self.len()).any(|index| {
@@ -80,7 +80,7 @@ impl Cluster {
         &self.bed.hosts()[index]
     }
 
-    /// An agent's socket; none where the host is down.
+    /// A client for an agent's socket; `None` if the host is down.
     pub fn api(&self, index: usize) -> Option<Api> {
         let pid = self.host(index).init_pid().ok()?;
         Some(Api::at(&PathBuf::from(format!("/proc/{pid}/root"))))
@@ -90,7 +90,7 @@ impl Cluster {
         self.api(index)?.patient(Duration::from_secs(2)).get("/skein/v1/cluster").ok()
     }
 
-    /// Index of the host that leads, as far as any host says so.
+    /// The index of the leader's host, according to the first host that reports one.
     pub fn leader(&self) -> Option<usize> {
         let name = (0..self.len()).find_map(|index| {
             let status = self.status(index)?;

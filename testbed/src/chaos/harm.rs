@@ -23,19 +23,19 @@ pub struct Harm<'a> {
     clients: &'a Clients<'a>,
     rng: SmallRng,
     drained: Option<usize>,
-    /// The pinned count is not the one that the run began with.
+    /// The voter count currently differs from the initial one.
     pinned: bool,
-    /// Who voted, at a look before each fault.
+    /// The distinct voter sets, sampled before each fault.
     pub voting: BTreeSet<Vec<usize>>,
     pub obeyed: Obeyed,
 }
 
-/// What was seen to come of the changes of voters.
+/// Which voter changes were observed to take effect.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Obeyed {
-    /// A drained host did not vote.
+    /// A drained host was not a voter.
     pub drained: bool,
-    /// As many voted as were pinned.
+    /// The number of voters changed after another count was pinned.
     pub pinned: bool,
 }
 
@@ -53,10 +53,10 @@ impl<'a> Harm<'a> {
         }
     }
 
-    /// One fault, and its end.
+    /// Injects one fault, and ends it.
     pub fn once(&mut self) -> Result<(), ChaosError> {
         let voting = self.cluster.voting();
-        // Nobody may have answered.
+        // The list is empty if no host responded.
         if !voting.is_empty() {
             self.voting.insert(voting.clone());
             self.obeyed.drained |= self.drained.is_some_and(|host| !voting.contains(&host));
@@ -112,13 +112,14 @@ impl<'a> Harm<'a> {
         Ok(())
     }
 
-    /// Nobody is drained any more, as many vote as in the beginning.
+    /// Undrains the drained host and restores the initial voter count.
     pub fn undo(&mut self) -> Result<(), ChaosError> {
         self.undrain()?;
         if self.pinned { self.pin_another() } else { Ok(()) }
     }
 
-    /// A voter gives up its vote, for whoever observes, and who gave it up before may vote again. The next fault falls into it.
+    /// Undrains the previously drained host and drains a voter, so that an observer takes its vote. The next fault
+    /// overlaps with that change.
     fn drain_another(&mut self, voting: &[usize]) -> Result<(), ChaosError> {
         self.undrain()?;
         let Some(&voter) = voting.choose(&mut self.rng) else { return Ok(()) };
@@ -136,7 +137,7 @@ impl<'a> Harm<'a> {
         self.cluster.type_somewhere(&["skein", "node", "undrain", name])
     }
 
-    /// One votes where several did, and the other way round.
+    /// Toggles the voter count between one and several.
     fn pin_another(&mut self) -> Result<(), ChaosError> {
         let usual = self.cluster.voters;
         let count = match (self.pinned, usual) {
@@ -149,7 +150,7 @@ impl<'a> Harm<'a> {
         self.cluster.type_somewhere(&["skein", "cluster", "voters", &count.to_string()])
     }
 
-    /// Half of the time whoever leads.
+    /// Picks the leader half of the time, and otherwise a random host.
     fn victim(&mut self) -> usize {
         let leader = if self.rng.random_bool(0.5) { self.cluster.leader() } else { None };
         let other = self.rng.random_range(0..self.cluster.len());
@@ -185,7 +186,7 @@ impl<'a> Harm<'a> {
         Ok(self.cluster.bed.partition(&[&[names[index]], &others])?)
     }
 
-    /// One alone, or two halves at random.
+    /// Isolates the victim, or splits the hosts into two random groups.
     fn part(&mut self, victim: usize) -> Result<(), ChaosError> {
         if self.rng.random_bool(0.5) {
             self.told(format!("{} partitioned", self.cluster.host(victim).name()));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct History {
     pub seed: u64,
     pub hosts: usize,
-    /// Watching begins after this revision: nobody has touched the keys before.
+    /// Watches start after this revision. No key was written before it.
     pub began: u64,
     pub calls: Vec<Call>,
     pub lists: Vec<List>,
@@ -15,7 +15,7 @@ pub struct History {
     pub faults: Vec<(u64, String)>,
 }
 
-/// One request about one key.
+/// One request for one key, with its outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     pub host: usize,
@@ -28,12 +28,12 @@ pub struct Call {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Linearizable.
+    /// A linearizable read.
     Read,
     Create(u64),
-    /// Whatever is there.
+    /// An unconditional write.
     Write(u64),
-    /// If it still is as it was at the revision at which it had the value `expected`.
+    /// A compare-and-swap. Succeeds only if the key is still at the revision at which it had the value `expected`.
     Swap {
         expected: u64,
         new: u64,
@@ -43,7 +43,7 @@ pub enum Ask {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Told {
-    /// Done, or read, at a revision of the object (0: not told).
+    /// The request succeeded. `revision` is the object's, or 0 if the response had none.
     Done {
         value: u64,
         revision: u64,
@@ -52,7 +52,7 @@ pub enum Told {
     Absent,
     /// 409.
     Conflict,
-    /// Told that nothing was done, or never sent.
+    /// The request was never sent, or the agent reported that it had no effect.
     Nothing,
     Unknown,
 }
@@ -61,12 +61,13 @@ pub enum Told {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct List {
     pub host: usize,
-    /// Asked for whatever the agent has.
+    /// The request allowed a stale response.
     pub stale: bool,
-    /// Asked for this revision or a later one: the newest that its client had seen, at whichever agent. 0: not asked.
+    /// The minimum revision requested, which is the latest that the client had seen at any agent; 0 for no minimum.
     #[serde(default)]
     pub at_least: u64,
-    /// The agent said that its last changes may be missing, as no leader had confirmed them since its start (docs/decisions/0223).
+    /// The agent warned that its latest changes may be missing, because no leader had confirmed them since it started
+    /// (docs/decisions/0223).
     #[serde(default)]
     pub unsure: bool,
     pub at: u64,
@@ -82,9 +83,9 @@ pub struct Watch {
     pub host: usize,
     pub from: u64,
     pub told: Vec<Event>,
-    /// The newest bookmark, if it was the last word.
+    /// The latest bookmark, if no event followed it.
     pub bookmark: Option<u64>,
-    /// The error that it ended with, and when that was told.
+    /// The code of the error that ended the watch, and when it was received.
     #[serde(default)]
     pub error: Option<(u64, u64)>,
 }
@@ -93,7 +94,7 @@ pub struct Watch {
 pub struct Event {
     pub revision: u64,
     pub key: u64,
-    /// None: deleted.
+    /// `None` for a deletion.
     pub value: Option<u64>,
     pub time: u64,
 }

@@ -8,18 +8,18 @@ use raft_store::check::watch::Canon;
 
 use super::history::{Ask, Call, History, List, Told};
 
-/// Steps of the search for one key; an honest history needs about one per operation.
+/// The step limit of the linearizability search for one key. A valid history needs about one step per operation.
 const STEPS: usize = 2_000_000;
 
-/// Microseconds at a run's end within which what was written need not have been told by a watch.
+/// Writes in this many microseconds at the end of a run need not have been delivered by a watch.
 const LAST_WORDS: u64 = 2_000_000;
 
-/// A history that is younger reaches back, …
+/// The store keeps the changes of at least this period for watches, subject to `HISTORY_REVISIONS`.
 const HISTORY_MS: u64 = raft_store::timing::HISTORY_MS;
-/// … as long as there are no more changes than this, of 4 KB at most each.
+/// The number of changes, of at most 4 KB each, that fit into the store's watch history.
 const HISTORY_REVISIONS: u64 = raft_store::limits::HISTORY_BYTES >> 12;
 
-/// What was looked at.
+/// Statistics on what was checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     pub operations: usize,
@@ -29,19 +29,19 @@ pub struct Counts {
     pub watches: usize,
     pub lists: usize,
     pub stale_lists: usize,
-    /// Of which the agent said that the last changes may be missing.
+    /// Lists for which the agent warned that the latest changes may be missing.
     pub unsure_lists: usize,
-    /// For which a client brought the newest revision that it had seen elsewhere.
+    /// Lists that required the latest revision that their client had seen at any agent.
     pub carried: usize,
-    /// Watches that were told that the history has moved on.
+    /// Watches that ended with an error because their revision had expired.
     pub expired: usize,
-    /// Keys whose search gave up.
+    /// Keys whose search hit the step limit.
     pub undecided: usize,
 }
 
 type Changes = Canon<u64, u64>;
 
-/// Everything that is wrong; empty for a history that could be.
+/// Checks a history. Returns statistics and the violations, of which a valid history has none.
 pub fn judge(history: &History) -> (Counts, Vec<String>) {
     let mut wrong = Vec::new();
     let canon = canon(history, &mut wrong);
@@ -72,7 +72,7 @@ pub fn judge(history: &History) -> (Counts, Vec<String>) {
     (counts, wrong)
 }
 
-/// What was not looked at must not count as right.
+/// Reports missing coverage as a failure, so that a run cannot pass vacuously.
 fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<String>) {
     if [counts.operations, counts.lists, counts.carried, counts.watches].contains(&0) {
         wrong.push(format!("nothing to check: {counts:?}"));
@@ -80,7 +80,7 @@ fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<Strin
     if counts.undecided > 0 {
         wrong.push(format!("{} keys could not be checked within {STEPS} steps each", counts.undecided));
     }
-    // The end of a run may overtake the watches' last words.
+    // The run may end before the watches deliver the last writes.
     let ended = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
     let heard_of = |call: &&Call| match call.told {
         Told::Done { revision, .. } => revision <= heard || call.returned + LAST_WORDS >= ended,
@@ -94,7 +94,7 @@ fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<Strin
     }
 }
 
-/// All changes that watches told of.
+/// Merges the changes from all watches, and reports disagreements between them.
 fn canon(history: &History, wrong: &mut Vec<String>) -> Changes {
     let mut canon = Changes::default();
     for (watch, event) in history.watches.iter().flat_map(|w| w.told.iter().map(move |event| (w, event))) {
@@ -104,7 +104,7 @@ fn canon(history: &History, wrong: &mut Vec<String>) -> Changes {
     canon
 }
 
-/// Up to which revision watches that follow one another have told of everything.
+/// The revision up to which the watches together cover every change without a gap.
 fn heard_without_gap(history: &History) -> u64 {
     let ends = |from: u64, last: Option<u64>, bookmark: Option<u64>| last.max(bookmark).unwrap_or(from);
     let mut spans: Vec<(u64, u64)> = history
@@ -122,7 +122,7 @@ fn heard_without_gap(history: &History) -> u64 {
     heard
 }
 
-/// C3: what was acknowledged is in the history, at the revision that was told; what "was not done" is not.
+/// C3: an acknowledged write is in the history at its reported revision. A write reported as not applied is not.
 fn acknowledged(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>) {
     let values: BTreeSet<(u64, u64)> =
         canon.changes().filter_map(|(_, key, after)| after.map(|value| (*key, value))).collect();
@@ -142,7 +142,7 @@ fn acknowledged(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<
     }
 }
 
-/// A5: a list is the sum of all changes up to its revision. A6: an agent never shows something older than before.
+/// A5: a list equals the result of all changes up to its revision. A6: an agent's lists never go back in time.
 fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>) {
     for list in history.lists.iter().filter(|list| list.at <= heard) {
         let shown: BTreeMap<u64, (u64, u64)> =
@@ -172,16 +172,18 @@ fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>
     backwards("A1", fresh.collect(), wrong);
 }
 
-/// Microseconds before an agent's end whose changes it may lack after a start without a leader. It is a tick and a sync (docs/decisions/0223).
+/// An agent that restarts without a leader may lack the changes of this many microseconds before it died. This covers a
+/// tick and a sync (docs/decisions/0223).
 const LAST_MOMENT: u64 = 1_000_000;
 
-/// Whether each time that these lists, in the order of their ends, showed more than `at`, that was over at once: the agent died.
+/// Whether each consecutive run of lists newer than `at` lasted at most `LAST_MOMENT`, as it does if the agent died
+/// right then. `ended` is sorted by completion time.
 fn is_of_the_last_moment(ended: &[&List], at: u64) -> bool {
     let newer = ended.chunk_by(|one, next| (one.at > at) == (next.at > at)).filter(|run| run[0].at > at);
     newer.into_iter().all(|run| run[run.len() - 1].returned - run[0].returned <= LAST_MOMENT)
 }
 
-/// A list that began after another had ended must not be older, unless the agent said that it may be.
+/// A list that began after another had ended must not be older, unless the agent warned that it may be.
 fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
     lists.sort_by_key(|list| list.called);
     let mut ended: Vec<&List> = lists.clone();
@@ -199,11 +201,12 @@ fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
     }
 }
 
-/// A4: a watch may resume wherever the history window reaches. What it cannot end with but 410, and with that only behind the window.
+/// A4: a watch can resume anywhere in the history window. It may fail only with 410, and only if it is behind the
+/// window.
 fn errors(history: &History, wrong: &mut Vec<String>) {
     for watch in &history.watches {
         let Some((code, told)) = watch.error else { continue };
-        // What was written after this moment has a revision up to where the watch had heard.
+        // `made` is the latest start of a write that the watch had already covered. Its position is no older than that.
         let heard = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(watch.from);
         let before = history.calls.iter().filter(|call| match call.told {
             Told::Done { revision, .. } => call.ask.value().is_some() && revision <= heard,
@@ -227,7 +230,8 @@ fn errors(history: &History, wrong: &mut Vec<String>) {
     }
 }
 
-/// A1, A2 by revisions: what is called after something was acknowledged is later, and fresh lists hold it.
+/// A1 and A2, by revision: a write that starts after another was acknowledged has a higher revision, and a non-stale
+/// list includes every write that was acknowledged before it started.
 fn revisions(history: &History, wrong: &mut Vec<String>) {
     let mut acked: Vec<(u64, u64)> = Vec::new();
     let mut asked: Vec<(u64, u64, String)> = Vec::new();
@@ -254,7 +258,7 @@ fn revisions(history: &History, wrong: &mut Vec<String>) {
     }
 }
 
-/// A1: each key was a register.
+/// A1: each key behaves as a linearizable register.
 fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec<String>) {
     let seen = first_seen(history);
     let complete = history.calls.iter().all(|call| match call.told {
@@ -285,7 +289,7 @@ fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec
     }
 }
 
-/// When each value was first seen by somebody.
+/// When each value was first seen by any client.
 fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
     let mut seen: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     let mut see = |key: u64, value: u64, time: u64| {
@@ -308,8 +312,8 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
     seen
 }
 
-/// What a call was to its register; `first` is when its value was first seen. What never became known and was never seen, though
-/// all is seen, has not happened.
+/// Converts a call to a register operation. `first` is when its value was first seen. If the watches are `complete`, a
+/// write with an unknown outcome whose value was never seen did not happen.
 fn operation(call: &Call, first: Option<u64>, complete: bool) -> Option<Operation> {
     let act = match (call.ask, call.told) {
         (_, Told::Nothing) | (Ask::Read, Told::Unknown | Told::Conflict) => return None,
@@ -331,7 +335,7 @@ fn operation(call: &Call, first: Option<u64>, complete: bool) -> Option<Operatio
 }
 
 impl Ask {
-    /// The value that it puts there.
+    /// The value that the request writes.
     pub fn value(&self) -> Option<u64> {
         match self {
             Ask::Create(value) | Ask::Write(value) | Ask::Swap { new: value, .. } => Some(*value),

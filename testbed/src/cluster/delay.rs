@@ -52,7 +52,7 @@ impl DelayLine {
         self.times.jitter_ms.store(jitter.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// The mark tells frames that have waited from new ones.
+    /// The packet mark distinguishes already delayed frames from new ones.
     pub fn rules(&self) -> String {
         let DelayLine { port, tap, .. } = self;
         format!(

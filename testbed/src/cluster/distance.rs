@@ -1,4 +1,4 @@
-//! Puts the hosts of a bed far apart: round trips of 60 to 100 ms, and 1 % loss in each direction.
+//! Simulates distant hosts: round trips of 60 to 100 ms, and 1 % loss in each direction.
 
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const LOSS: &str = "table bridge faults {
 }
 ";
 
-/// Must be kept for as long as the bed is used.
+/// Must be kept alive for as long as the testbed is used.
 pub struct Distance(Vec<DelayLine>);
 
 impl Distance {

@@ -1,4 +1,4 @@
-//! What a cluster needs from the thing that runs its nodes.
+//! The interface between a cluster and the driver that runs its nodes.
 
 use std::path::PathBuf;
 use std::process::Command;

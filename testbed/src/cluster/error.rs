@@ -29,7 +29,7 @@ pub enum ClusterError {
     Missing { program: &'static str, package: &'static str, source: io::Error },
     #[error("timed out after {timeout:?} waiting for {what}: {last}")]
     Timeout { what: String, timeout: Duration, last: String },
-    /// An answer other than the expected one.
+    /// An unexpected response.
     #[error("{0}")]
     Seen(String),
     #[error("{node}: {failed}")]

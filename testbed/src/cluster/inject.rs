@@ -121,7 +121,7 @@ impl Nodes {
                 let (voting, observing): (Vec<_>, Vec<_>) = others.partition(|name| voters.contains(name));
                 if voting.is_empty() { observing } else { voting }
             }
-            // A network fault on a node that is off would show nothing.
+            // A network fault on a powered-off node would have no effect.
             Target::Random => free(if states == PRESENT { AWAKE } else { states }),
         };
         candidates.choose(rng).cloned().ok_or_else(|| ClusterError::NoTarget(target.to_string()))
@@ -172,7 +172,7 @@ impl Nodes {
         self.apply_disk_faults(host)
     }
 
-    /// Allocates ever smaller pieces until not even one block is left.
+    /// Allocates ever smaller chunks until not even one block is left.
     fn fill_disk(&self, host: &Host) -> Result<(), ClusterError> {
         let script = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
             while fallocate -o "$(stat -c %s "$0")" -l $size "$0" 2>/dev/null; do :; done
@@ -200,7 +200,7 @@ impl Nodes {
         let full =
             || ClusterError::InvalidFault(format!("all {count} node names are used: start a new cluster"));
         let host = hosts.get(count).ok_or_else(full)?;
-        // It counts as removed until it has joined, so nothing asks it about the cluster or picks it.
+        // It counts as removed until it has joined, so it is neither queried nor chosen as a target.
         lock(&self.records).push(Node { removed: true, ..Node::default() });
         self.power_on(host).inspect_err(|_| drop(self.discard(host)))?;
         Ok(host)
@@ -241,7 +241,7 @@ impl Nodes {
                 &[],
                 self.scaled(TIMEOUT),
             );
-            // An earlier attempt may have succeeded although its answer was lost.
+            // An earlier attempt may have succeeded although its response was lost.
             removed.map(drop).or_else(|error| if is_member()? { Err(error) } else { Ok(()) })
         })?;
         let _injecting = lock(&self.injecting);

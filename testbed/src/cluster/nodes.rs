@@ -1,4 +1,4 @@
-//! The state of a cluster's nodes: booting and joining them, and choosing which one to ask.
+//! The state of a cluster's nodes: booting and joining them, and choosing which one to query.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The file that `fill-disk` creates.
 pub const FILLER: &str = "/var/lib/skein/testbed-filler";
 
-/// What was done to a node.
+/// The faults and changes that have been applied to a node.
 #[derive(Debug, Clone, Default)]
 pub struct Node {
     pub paused: bool,

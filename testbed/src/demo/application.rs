@@ -17,7 +17,7 @@ const ANSWER: Duration = Duration::from_secs(3);
 const SETTLED: Duration = Duration::from_secs(5);
 const REQUESTS_PER_HOST: usize = 8;
 
-/// What runs before anything is killed.
+/// The pods and Service address before any failure.
 pub struct Applications {
     pub web: Vec<Pod>,
     pub redis: Pod,
@@ -52,7 +52,7 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
     Ok(Applications { web, redis, redis_service })
 }
 
-/// Prints pods and where they are.
+/// Prints pods with their nodes and addresses.
 pub fn show<'p>(cluster: &Cluster<'_>, pods: impl Iterator<Item = &'p Pod>) {
     for pod in pods {
         cluster.transcript.line(&format!("{:32} {:8} {}", pod.name, pod.node, pod.address));
@@ -76,10 +76,10 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
     }
 }
 
-/// Each host answers at the node port, with pods of all hosts behind it.
+/// Checks that the node port responds on every host, and reaches the pods of all hosts.
 fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
     cluster.transcript.step("NodePort on each host, from outside", || {
-        // Without a readiness probe a pod is ready when its process runs, a moment before that listens.
+        // Without a readiness probe, a pod is ready once its process runs, shortly before the process listens.
         let answered = cluster.wait("responses from all pods on all hosts", SETTLED, || {
             let mut all = BTreeSet::new();
             for host in cluster.names() {
@@ -96,7 +96,7 @@ pub fn web_probe() -> Probe {
     Probe::http("web", ANY_NODE, NODE_PORT, "/", ANSWER)
 }
 
-/// Who answers at the node port of one host. None may fail.
+/// The names of the pods that respond at one host's node port. Every request must succeed.
 pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTreeSet<String>, DemoError> {
     let mut names = BTreeSet::new();
     for _ in 0..REQUESTS_PER_HOST {
@@ -128,7 +128,7 @@ fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
     })
 }
 
-/// The number of keys, asked of redis' service on a host.
+/// Queries the number of keys through the redis Service, from host `from`.
 pub fn redis_keys(cluster: &Cluster<'_>, from: &str, service: Ipv4Addr) -> Result<usize, DemoError> {
     let script = format!("exec 3<>/dev/tcp/{service}/6379 && printf 'DBSIZE\\r\\n' >&3 && head -n 1 <&3");
     let text = cluster.cluster.run(from, &["bash", "-c", &script], b"", ANSWER)?.ok()?;

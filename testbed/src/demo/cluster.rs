@@ -54,14 +54,14 @@ impl Cluster<'_> {
             .ok()?)
     }
 
-    /// The pods of an application, those that are being deleted left out.
+    /// An application's pods, except those that are being deleted.
     pub fn pods(&self, from: &str, app: &str) -> Result<Vec<Pod>, DemoError> {
         let list = self.json(from, &["get", "pods", "-l", &format!("app={app}")])?;
         let items = list["items"].as_array().into_iter().flatten();
         Ok(items.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).map(Pod::of).collect())
     }
 
-    /// The node that leads, as another sees it.
+    /// The leader, according to the node `from`.
     pub fn leader(&self, from: &str) -> Result<Option<String>, DemoError> {
         let status = self.json(from, &["cluster", "status"])?;
         Ok(status["leader"].as_str().filter(|name| !name.is_empty()).map(str::to_owned))

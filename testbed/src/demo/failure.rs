@@ -23,7 +23,7 @@ const AGENT_BACK: Duration = Duration::from_secs(10);
 const LEADER_MOVES: Duration = Duration::from_secs(60);
 const REPLACED: Duration = Duration::from_secs(20);
 const RETURN: Duration = Duration::from_secs(30);
-/// Requests before the kill and after the replacement.
+/// How long requests are sent before the kill and after the replacement.
 const QUIET: Duration = Duration::from_secs(1);
 const LONGEST_WAIT_MS: u64 = 1500;
 /// Prints the pid of the agent, which is the only process named skein with the argument `agent`.
@@ -33,13 +33,13 @@ const AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" =
 const PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = \"$0\" ] && \
                          echo ${p#/proc/} $(cut -d' ' -f22 $p/stat); done 2>/dev/null; true";
 
-/// Kills the agent that runs redis; nothing may happen to redis.
+/// Kills the agent on redis' node, and checks that redis is unaffected.
 pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), DemoError> {
     let before = processes(cluster, REDIS_HOST, "redis-server")?;
     let old =
         cluster.transcript.step(&format!("kill -9 the agent of {REDIS_HOST}, where redis runs"), || {
             let old = kill_agent(cluster)?;
-            // Its init waits a moment before it starts another: nobody is there now.
+            // The init restarts the agent only after a delay, so no agent is running now.
             expect_keys(cluster, REDIS_HOST, applications)?;
             expect_keys(cluster, "host1", applications)?;
             Ok((format!("redis still responds: {KEYS} keys"), old))
@@ -86,12 +86,12 @@ fn inject(cluster: &Cluster<'_>, fault: &Fault) -> Result<(), DemoError> {
     Ok(())
 }
 
-/// A machine that was killed.
+/// A node that was killed.
 pub struct Killed {
     pub name: String,
 }
 
-/// Kills the machine that leads, in silence, while requests come in at the others.
+/// Powers off the leader's node without notice, while requests are sent to the other nodes.
 pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Killed, DemoError> {
     let name = cluster.transcript.step(&format!("{REDIS_HOST} is not the leader"), || {
         let name = leader_elsewhere(cluster)?;
@@ -128,7 +128,7 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     Ok(Killed { name })
 }
 
-/// Starts the machine again; it must find its way by itself and run nothing that it should not.
+/// Boots the node again. It must rejoin automatically, and must not run stale pods.
 pub fn comes_back(
     cluster: &Cluster<'_>,
     applications: &Applications,
@@ -154,7 +154,7 @@ pub fn comes_back(
         let wanted = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
         cluster.wait(&format!("{wanted} nginx on {name}"), RETURN, || {
             let running = processes(cluster, name, "nginx")?.len();
-            // A master has a worker.
+            // Each nginx master process also has a worker.
             let right = if wanted == 0 { running == 0 } else { running >= wanted };
             Ok(if right { Ok(()) } else { Err(format!("{running} processes of nginx")) })
         })?;
@@ -196,12 +196,12 @@ fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -
     })
 }
 
-/// Pid and start time of a host's processes of one name.
+/// The PID and start time of each process with this name on a host.
 fn processes(cluster: &Cluster<'_>, host: &str, name: &str) -> Result<BTreeSet<String>, DemoError> {
     Ok(cluster.ok(host, &["sh", "-c", PROCESSES, name])?.lines().map(str::to_owned).collect())
 }
 
-/// The node that leads; as long as it is redis' own, its agent is killed and the others elect.
+/// Returns a leader other than redis' node. While that node leads, kills its agent to force an election.
 fn leader_elsewhere(cluster: &Cluster<'_>) -> Result<String, DemoError> {
     cluster.wait(&format!("a leader that is not {REDIS_HOST}"), LEADER_MOVES, || {
         let seen = BTreeSet::from([cluster.leader("host1")?, cluster.leader("host3")?]);
@@ -242,13 +242,13 @@ fn kill(
     })
 }
 
-/// Pods that were not there before.
+/// The names of the pods that did not exist before the failure.
 fn replacements(web: &[Pod], applications: &Applications) -> BTreeSet<String> {
     let is_new = |pod: &&Pod| !applications.web.iter().any(|old| old.name == pod.name);
     web.iter().filter(is_new).map(|pod| pod.name.clone()).collect()
 }
 
-/// When the first answer of a pod came that was not there before.
+/// The time from the kill to the first response of a replacement pod.
 fn serving(asked: &[Sample], web: &[Pod], applications: &Applications, killed_ms: u64) -> Option<Duration> {
     let new = replacements(web, applications);
     let answers = asked.iter().filter(|one| one.result.as_ref().is_ok_and(|name| new.contains(name)));

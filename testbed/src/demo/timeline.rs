@@ -11,7 +11,7 @@ use crate::scenario::session::OnNodes;
 
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// In the order in which they are expected.
+/// The milestones of a failover, in the expected order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
     Suspected,
@@ -46,14 +46,14 @@ impl Moment {
 
 pub type Timeline = BTreeMap<Moment, Duration>;
 
-/// A machine that was killed, as its survivors know it.
+/// The killed node and its pods.
 pub struct Victim<'v> {
     pub name: &'v str,
     pub pods: Vec<&'v Pod>,
     pub killed: Instant,
 }
 
-/// Watches until all moments but the last have come, the limit is over, or somebody stops it.
+/// Polls until all milestones but the last are reached, the timeout expires, or the demo is interrupted.
 pub fn watch(cluster: &Cluster<'_>, victim: &Victim<'_>, survivors: &[&str], limit: Duration) -> Timeline {
     let lines: Vec<Timeline> = clock::threads(|scope| {
         let watchers: Vec<_> = survivors
@@ -83,7 +83,7 @@ impl Look {
     }
 }
 
-/// A moment has come when the last survivor has seen it.
+/// A milestone is reached when the last survivor has seen it.
 fn merge(lines: &[Timeline], survivors: usize) -> Timeline {
     let mut merged = Timeline::new();
     for moment in Moment::ALL {
@@ -98,7 +98,7 @@ fn merge(lines: &[Timeline], survivors: usize) -> Timeline {
 fn follow(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str, look: Look, limit: Duration) -> Timeline {
     let mut line = Timeline::new();
     clock::poll(limit, PAUSE, || {
-        // An agent that does not answer for a moment shows nothing new.
+        // A query that fails temporarily counts as no progress.
         let seen = match look {
             Look::Status => status(cluster, victim.name, host),
             Look::Endpoints => endpoints(cluster, victim, host),
@@ -130,7 +130,7 @@ fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Moment>
     Ok(seen)
 }
 
-/// The kernel's own table of who answers at node ports.
+/// Checks whether the victim's pods have left the kernel's map of node port endpoints.
 fn endpoints(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str) -> Result<Vec<Moment>, DemoError> {
     let table = cluster.ok(host, &["nft", "list", "map", "inet", "skein", "port_slots"])?;
     let addresses: BTreeSet<&str> = table.split(|c: char| !c.is_ascii_digit() && c != '.').collect();

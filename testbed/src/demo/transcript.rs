@@ -20,7 +20,7 @@ impl Transcript {
         Transcript { begun }
     }
 
-    /// Does something and tells what came of it; a failure is told by whoever ends the story.
+    /// Runs a step and prints its result. The caller that ends the demo prints the details of a failure.
     pub fn step<T>(
         &self,
         what: &str,
@@ -42,7 +42,7 @@ impl Transcript {
         print(&format!("\n{} {at}", paint(BOLD, text)));
     }
 
-    /// A detail of the step before.
+    /// Prints a detail of the previous step.
     pub fn line(&self, text: &str) {
         print(&format!("      {text}"));
     }

@@ -13,7 +13,7 @@ use crate::wire::End;
 const AGENT_LIMIT: Duration = Duration::from_secs(10);
 
 impl Host {
-    /// Starts the agent; `restart` as systemd would, 0.2 s after it died.
+    /// Starts the agent. If it dies, it is restarted after 0.2 s, as systemd would do.
     pub fn start_agent(&self) -> Result<i32, HostError> {
         self.start_agent_with(&[], true)
     }
@@ -28,7 +28,7 @@ impl Host {
         self.start_program_as_agent(argv, restart)
     }
 
-    /// Any program in the agent's place.
+    /// Starts an arbitrary program in place of the agent.
     pub fn start_program_as_agent(&self, argv: Vec<String>, restart: bool) -> Result<i32, HostError> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log_path());
         let log = log.map_err(|source| self.io("opening the agent's log", source))?;
@@ -38,7 +38,7 @@ impl Host {
         started.map_err(|reason| HostError::Agent { host: self.name.clone(), reason })
     }
 
-    /// Signals the agent for good and waits for its end; none if it did not run.
+    /// Signals the agent, disables its restart, and waits for it to exit. `None` if it was not running.
     pub fn stop_agent(&self, signal: Signal) -> Result<Option<End>, HostError> {
         let link = self.link()?;
         let pid = link.agent().pid;
@@ -47,7 +47,7 @@ impl Host {
         self.agent_ended(&link, pid).map(Some)
     }
 
-    /// Kills the agent in a way that its init notices as a failure: it comes back if it was started so.
+    /// Kills the agent as a crash would: the init restarts it if it was started with `restart`.
     pub fn kill_agent(&self, signal: Signal) -> Result<(), HostError> {
         let link = self.link()?;
         let Some(pid) = link.agent().pid else { return Ok(()) };
@@ -67,7 +67,7 @@ impl Host {
         Ok(self.link()?.agent().pid)
     }
 
-    /// Pid, number of starts and last end of the agent.
+    /// The agent's PID, number of starts and last exit.
     pub fn agent(&self) -> Result<AgentState, HostError> {
         Ok(self.link()?.agent())
     }

@@ -42,7 +42,7 @@ impl<'h> Command<'h> {
         self
     }
 
-    /// After this the command and its process group are killed.
+    /// Sets the timeout, after which the command and its process group are killed.
     pub fn limit(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
@@ -98,28 +98,28 @@ pub struct Process {
 }
 
 impl Process {
-    /// Inside the host; zero if it ended at once.
+    /// The PID inside the host; zero if the command exited immediately.
     pub fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// Standard output until now.
+    /// The standard output so far.
     pub fn stdout(&self) -> String {
         self.stdout.text()
     }
 
-    /// Standard error until now.
+    /// The standard error so far.
     pub fn stderr(&self) -> String {
         self.stderr.text()
     }
 
-    /// To the command's process group.
+    /// Sends a signal to the command's process group.
     pub fn signal(&self, signal: Signal) -> Result<(), HostError> {
         let failed = |source| HostError::Io { host: self.host.clone(), what: "signalling a command", source };
         self.link.signal(self.id, signal).map_err(failed)
     }
 
-    /// Waits for its end; kills it when the time is up.
+    /// Waits for the command to exit, and kills it on timeout.
     pub fn wait(self, limit: Duration) -> Result<Output, HostError> {
         let ended = self.link.ended(self.id, limit);
         let timed_out = ended.is_none();

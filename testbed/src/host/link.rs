@@ -14,13 +14,13 @@ use crate::wire::{self, End, Order, Report};
 
 const GONE: &str = "the host is gone";
 
-/// What is known of a host's agent.
+/// The last reported state of a host's agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AgentState {
-    /// Inside the host; none while it does not run.
+    /// The PID inside the host; `None` while the agent is not running.
     pub pid: Option<i32>,
     pub starts: u64,
-    /// The last that ended.
+    /// The PID and exit status of the last agent process that exited.
     pub last: Option<(i32, End)>,
     refused: Option<String>,
 }
@@ -42,7 +42,7 @@ struct State {
     gone: bool,
 }
 
-/// A socket to an init that lives as long as the host.
+/// The connection to a host's init. It lives as long as the host.
 #[derive(Debug)]
 pub struct Link {
     socket: OwnedFd,
@@ -72,14 +72,14 @@ impl Link {
         Ok(link)
     }
 
-    /// Waits until the root is built.
+    /// Waits until the init has built the root filesystem.
     pub fn ready(&self, limit: Duration) -> Result<(), String> {
         let ready =
             self.wait(limit, |state| state.ready.clone().or(state.gone.then(|| Err(GONE.to_owned()))));
         ready.unwrap_or_else(|| Err(format!("its init was not ready within {limit:?}")))
     }
 
-    /// Starts a command with three descriptors; waits until it runs.
+    /// Starts a command with these standard input, output and error descriptors, and waits until it runs.
     pub fn start(
         &self,
         argv: Vec<String>,
@@ -92,7 +92,7 @@ impl Link {
         let known = self.wait(limit, |state| match state.commands.get(&id) {
             Some(CommandState::Asked) if !state.gone => None,
             Some(CommandState::Running(pid)) => Some(Ok((id, *pid))),
-            // It was quicker than we looked.
+            // It exited before we saw it running.
             Some(CommandState::Ended(_)) => Some(Ok((id, 0))),
             Some(CommandState::Refused(reason)) => Some(Err(reason.clone())),
             Some(CommandState::Asked) | None => Some(Err(GONE.to_owned())),
@@ -100,7 +100,7 @@ impl Link {
         known.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
     }
 
-    /// Waits for a command's end; none when it still runs. A host that died has ended its commands by SIGKILL.
+    /// Waits for a command to exit; `None` on timeout. If the host died, the command is reported as killed by SIGKILL.
     pub fn ended(&self, id: u64, limit: Duration) -> Option<End> {
         self.wait(limit, |state| match state.commands.get(&id) {
             Some(CommandState::Ended(end)) => Some(*end),
@@ -200,7 +200,7 @@ impl State {
         }
     }
 
-    /// A command that nobody waits for any more stays forgotten.
+    /// Updates a command's state. Reports for commands that are no longer tracked are ignored.
     fn command(&mut self, id: u64, now: CommandState) {
         self.commands.entry(id).and_modify(|state| *state = now);
     }

@@ -16,7 +16,7 @@ const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 /// A fixed time, so that the same content has the same digest.
 const CREATED: &str = "2023-06-10T00:00:00Z";
 
-/// What an image has beside its base.
+/// What an image adds to its base layer.
 pub struct Image {
     pub name: &'static str,
     pub files: Vec<Entry>,

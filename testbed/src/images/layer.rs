@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
-/// Left out: what only people read, what only apt and dpkg need, what a container gets from its runtime.
+/// Omitted from images: documentation, files that only apt and dpkg need, and what the container runtime provides. The
+/// `EMPTY` directories are kept without their content.
 const EMPTY: [&str; 6] = ["dev", "proc", "sys", "tmp", "var/cache/apt", "var/lib/apt/lists"];
 const LEFT_OUT: [&str; 14] = [
     "usr/share/doc",
@@ -30,7 +31,7 @@ const LEFT_OUT: [&str; 14] = [
 ];
 const LEVEL: i32 = 3;
 
-/// One path of a layer.
+/// One file, directory or link in a layer.
 #[derive(Debug, Clone)]
 pub struct Entry {
     /// Relative to the root.
@@ -65,9 +66,9 @@ impl Entry {
 pub struct Layer {
     pub file: PathBuf,
     pub size: u64,
-    /// Of the compressed bytes, in hex.
+    /// The hash of the compressed bytes, in hex.
     pub digest: String,
-    /// Of the tar inside, in hex.
+    /// The hash of the uncompressed tar, in hex.
     pub diff: String,
 }
 
@@ -86,7 +87,7 @@ impl Layer {
     }
 }
 
-/// Everything below a root that an image should have, sorted.
+/// The sorted entries below `root` that belong in an image.
 pub fn entries(root: &Path) -> io::Result<Vec<Entry>> {
     let mut found = Vec::new();
     let mut seen = BTreeMap::new();
@@ -173,7 +174,7 @@ fn file(
     tar.append_data(&mut header, path, bytes)
 }
 
-/// Passes bytes on, counts them and takes their hash.
+/// A writer that counts and hashes the bytes that it forwards.
 struct Hashing<W> {
     inner: W,
     hash: Sha256,

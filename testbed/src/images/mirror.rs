@@ -13,11 +13,11 @@ pub enum MirrorError {
     None { suite: String },
 }
 
-/// Where packages come from.
+/// The Debian mirror to download packages from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mirror {
     pub url: String,
-    /// apt's proxy for it, for the environment of what downloads.
+    /// apt's proxy for the mirror, to be set in the downloader's environment.
     pub proxy: Option<String>,
 }
 
@@ -35,7 +35,7 @@ pub fn of_this_machine(suite: &str) -> Result<Mirror, MirrorError> {
     Ok(Mirror { proxy: proxy(&url), url })
 }
 
-/// The source that has the suite itself, else one of another suite of Debian: a mirror carries all of them.
+/// Prefers the source that lists this suite. Otherwise uses one for another Debian suite, since a mirror has them all.
 fn choose(listed: &[Source], suite: &str) -> Option<String> {
     let main = |source: &&Source| {
         let special = |s: &String| s.contains("security") || s.contains('/');
@@ -89,7 +89,7 @@ fn stanza(text: &str) -> Option<Source> {
     })
 }
 
-/// What apt would use; the environment's own settings pass through anyway.
+/// The proxy from apt's configuration. Proxy variables in the environment are inherited anyway.
 fn proxy(url: &str) -> Option<String> {
     let scheme = url.split(':').next()?;
     let output = Command::new("apt-config")

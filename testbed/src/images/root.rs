@@ -12,7 +12,7 @@ use super::mirror::Mirror;
 use super::{ImageError, at};
 use crate::namespace::on_own_thread;
 
-/// Makes the root at `place`, hands it to `act`, and lets it vanish.
+/// Builds the root at `place`, passes it to `act`, and then discards it.
 pub fn with_debian<T: Send>(
     place: &Path,
     suite: &str,

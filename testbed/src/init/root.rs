@@ -37,7 +37,7 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("pts/ptmx", "ptmx"),
 ];
 
-/// Builds the root and moves into it; nothing of the machine's mounts stays reachable.
+/// Builds the root filesystem and switches to it. None of this machine's mounts stays reachable.
 pub fn build(setup: &Setup) -> Result<(), RootError> {
     let nothing = None::<&str>;
     let all = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
@@ -68,7 +68,7 @@ fn overlay(stage: &Path) -> Result<PathBuf, RootError> {
     Ok(root)
 }
 
-/// /proc of the pid namespace, /sys of the network namespace with the machine's cgroups in it.
+/// Mounts /proc for the PID namespace, and /sys for the network namespace with this machine's cgroups in it.
 fn pseudo(root: &Path) -> Result<(), RootError> {
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     for kind in ["proc", "sysfs"] {
@@ -147,7 +147,7 @@ fn files(root: &Path, setup: &Setup) -> Result<(), RootError> {
         ("etc/hostname", format!("{}\n", setup.hostname)),
         ("etc/hosts", hosts),
         ("etc/resolv.conf", format!("nameserver {}\n", setup.outside)),
-        // Bytes come from this bed or from nowhere: no test asks a registry of the world.
+        // The default registry mirror is a closed port, so that no test pulls from a public registry.
         ("etc/skein/certs.d/_default/hosts.toml", "server = \"http://127.0.0.1:1\"\n".into()),
         ("etc/machine-id", format!("{:0<32}\n", id.get(..id.len().min(32)).unwrap_or_default())),
     ];

@@ -10,7 +10,7 @@ use crate::report::{Check, span, timestamp};
 const FEWEST_WRITES: usize = 10;
 const FEWEST_PUSHES: usize = 2;
 const FEWEST_CONTROLS: usize = 5;
-/// The longest time without a successful control that still counts as probing throughout.
+/// The longest gap between successful control requests that still counts as continuous probing.
 const LONGEST_BLIND_MS: u64 = 300_000;
 
 /// Everything that the built-in workloads recorded.

@@ -1,4 +1,4 @@
-//! Installs a scenario's images and manifests, and tells whether a cluster and its workloads have converged.
+//! Installs a scenario's images and manifests, and checks whether a cluster and its workloads have converged.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub fn wait_until_ready(session: &Session, probers: &[Prober]) -> Result<(), Run
     readiness::wait(session, READY_LIMIT, advice, || problems(session, probers))
 }
 
-/// What keeps the cluster from being converged; nothing if it is.
+/// The reasons why the cluster has not converged; empty if it has.
 pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, RunError> {
     let nodes = session.nodes_in(&[NodeState::Running]);
     let mut problems = Vec::new();

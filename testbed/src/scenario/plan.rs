@@ -140,7 +140,7 @@ impl Iterator for Plan {
     fn next(&mut self) -> Option<Episode> {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         order.shuffle(&mut self.rng);
-        // Every run opens by isolating a fenced pod, so that the fencing checker has something to judge.
+        // Every run starts by isolating a fenced pod, so that the fencing checker has data to check.
         if !std::mem::replace(&mut self.opened, true) {
             let isolate = Step::Do("partition {0} {rest}".to_owned());
             let steps = vec![self.wait(2000, 2000), isolate, Step::AwaitFencing, self.wait(2000, 2000)];

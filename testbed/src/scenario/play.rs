@@ -1,4 +1,4 @@
-//! The course of a scenario and of a chaos run: deploy, observe in the background, inject, and judge.
+//! The phases of a scenario and of a chaos run: deploy, observe in the background, inject faults, and check.
 
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;

@@ -137,7 +137,7 @@ pub trait OnNodes {
 
     fn skein(&self, args: &[&str], stdin: &[u8], limit: Duration) -> Result<String, RunError>;
 
-    /// Keeps the agents' logs and what decides where a request goes, because the nodes are about to vanish.
+    /// Saves the agents' logs and the state that routes requests, because the nodes are about to be destroyed.
     fn keep_evidence(&self, directory: &Path) -> io::Result<()>;
 }
 

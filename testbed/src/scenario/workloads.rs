@@ -1,4 +1,4 @@
-//! Drives the built-in workloads of a chaos run and records their histories. It judges nothing.
+//! Drives the built-in workloads of a chaos run and records their histories. It does not check them.
 
 use scenario::observer::{Observer, Pod};
 use scenario::probe::Probe;
@@ -166,7 +166,7 @@ impl Workloads {
         Ok(())
     }
 
-    /// Records who answers ARP for each load balancer address.
+    /// Records which hardware addresses answer ARP for each load balancer address.
     pub fn record_holders(&self, session: &Session) -> Result<(), RunError> {
         let ask = |address: &String| -> Result<Holders, RunError> {
             let begun = clock::now();

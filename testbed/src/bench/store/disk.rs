@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use crate::clock;
 
-/// Length of what is written, in bytes, …
+/// The size of each write, in bytes.
 const RECORD: usize = 512;
-/// … of the file, …
+/// The size of the file, in bytes.
 const FILE: u64 = 1 << 20;
-/// … and for how long.
+/// The duration of a measurement.
 const FOR: Duration = Duration::from_millis(500);
 
-/// Times of syncs, in milliseconds, sorted.
+/// Sync latencies in milliseconds, sorted.
 pub(super) struct Syncs(Vec<f64>);
 
 impl Syncs {
@@ -39,7 +39,7 @@ impl Syncs {
         Ok(Syncs(times))
     }
 
-    /// All of several measurements.
+    /// Merges several measurements.
     pub(super) fn joined(all: Vec<Syncs>) -> Syncs {
         let mut times: Vec<f64> = all.into_iter().flat_map(|syncs| syncs.0).collect();
         times.sort_by(f64::total_cmp);

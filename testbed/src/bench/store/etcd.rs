@@ -15,7 +15,7 @@ use crate::{Bed, BedConfig, Host, clock};
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// Where a host keeps its data, as it sees it: the same disk as our store's.
+/// The data directory inside a host. It is on the same disk as skein's store.
 pub const DATA: &str = "/var/lib/skein";
 /// As in agent/src/mesh/priority.rs.
 const PRIORITY: &str = "-10";
@@ -24,7 +24,7 @@ pub struct Etcd {
     bed: Bed,
     /// Signed each host's `own.pem` in [`DATA`], and is its `ca.pem`.
     pub authority: Authority,
-    /// Of each host's process.
+    /// The command line of each host's etcd.
     arguments: Vec<Vec<String>>,
     access: Access,
     written: AtomicU64,

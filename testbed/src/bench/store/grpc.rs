@@ -14,7 +14,7 @@ use super::Access;
 use crate::clock;
 
 const WINDOW: u32 = 4 << 20;
-/// etcd's default for the operations of one transaction.
+/// etcd's default limit on operations per transaction.
 const TRANSACTION: usize = 128;
 
 /// A connection; clones share it.
@@ -56,7 +56,7 @@ impl Client {
         self.call(&self.put, message).await.map(drop)
     }
 
-    /// In as many transactions as it takes.
+    /// Writes the objects in as many transactions as needed.
     pub async fn put_all(&self, objects: &[(Vec<u8>, Vec<u8>)]) -> Result<(), String> {
         for objects in objects.chunks(TRANSACTION) {
             let mut message = head();
@@ -64,7 +64,7 @@ impl Client {
                 let (mut put, mut operation) = (BytesMut::new(), BytesMut::new());
                 put_object(&mut put, key, value);
                 put_bytes(&mut operation, 2, &put);
-                // What is done where all compares hold: there are none.
+                // The success branch. It always runs, because there are no compares.
                 put_bytes(&mut message, 2, &operation);
             }
             self.call(&self.transact, message).await?;
@@ -72,7 +72,7 @@ impl Client {
         Ok(())
     }
 
-    /// Bytes of the answer.
+    /// Reads a key and returns the size of the response in bytes.
     pub async fn get(&self, key: &[u8], serializable: bool) -> Result<usize, String> {
         let mut message = head();
         put_bytes(&mut message, 1, key);
@@ -82,7 +82,7 @@ impl Client {
         Ok(self.call(&self.range, message).await?.len())
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub async fn leads(&self) -> Result<bool, String> {
         let answer = self.call(&self.status, head()).await?;
         let status = answer.get(5..).unwrap_or_default();
@@ -115,7 +115,7 @@ impl Client {
     }
 }
 
-/// Room for gRPC's five bytes before a message.
+/// A message buffer with space for gRPC's five-byte prefix.
 fn head() -> BytesMut {
     let mut bytes = BytesMut::with_capacity(512);
     bytes.put_slice(&[0; 5]);
@@ -130,7 +130,7 @@ fn check(headers: &HeaderMap, last: bool) -> Result<(), String> {
     }
 }
 
-/// What etcd is asked to put.
+/// Encodes the key and value of a put request.
 fn put_object(message: &mut BytesMut, key: &[u8], value: &[u8]) {
     put_bytes(message, 1, key);
     put_bytes(message, 2, value);
@@ -147,7 +147,7 @@ fn put_bytes(message: &mut BytesMut, number: u8, bytes: &[u8]) {
     message.put_slice(bytes);
 }
 
-/// A field of a protobuf message: a number, or (`Err`) bytes.
+/// Finds a field of a protobuf message: `Ok` for a varint, `Err` for length-delimited bytes.
 fn field(mut message: &[u8], wanted: u64) -> Option<Result<u64, &[u8]>> {
     while !message.is_empty() {
         let (tag, rest) = varint(message)?;

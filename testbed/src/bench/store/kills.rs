@@ -10,10 +10,10 @@ use super::{System, load};
 use crate::clock;
 
 const KILLS: usize = 30;
-/// A new write begins this often at each of the two: one that meets the gap may wait for its own time limit.
+/// The interval between new writes to each survivor. A write sent during the outage may block until its own timeout.
 const EVERY: Duration = Duration::from_millis(10);
 const LIMIT: Duration = Duration::from_secs(30);
-/// Rest between two kills.
+/// The pause between two kills.
 const REST: Duration = Duration::from_secs(2);
 
 pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
@@ -62,7 +62,7 @@ async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Dura
     Ok(took)
 }
 
-/// The first success within a moment.
+/// Waits briefly for the first successful write, and returns its completion time.
 async fn first(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant> {
     let success = async {
         while let Some(ended) = writes.join_next().await {
@@ -75,7 +75,7 @@ async fn first(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant>
     tokio::time::timeout(EVERY, success).await.ok()
 }
 
-/// Waits until the killed one takes writes again.
+/// Waits until the killed member accepts writes again.
 async fn back<S: System>(system: &S, killed: usize) -> Result<(), BenchError> {
     let begun = clock::now();
     while begun.elapsed() < LIMIT {

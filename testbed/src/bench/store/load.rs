@@ -13,20 +13,20 @@ use super::{System, grpc, stream};
 use crate::clock;
 
 const VALUE_BYTES: usize = 256;
-/// Keys that reads ask for.
+/// The number of distinct keys that are read.
 const READ_KEYS: u64 = 1000;
 
 static ROUND: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// A new key each time.
+    /// Writes a new key each time.
     Put,
-    /// The same hundred keys of each client: the state stays small.
+    /// Rewrites the same hundred keys per client, so the state stays small.
     PutAgain,
-    /// Linearizable.
+    /// A linearizable read.
     Read,
-    /// etcd calls it serializable.
+    /// A read of local state, which etcd calls serializable.
     Local,
 }
 
@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    /// New keys and their values, in as few transactions as the system takes.
+    /// Writes new keys in as few transactions as the system allows.
     pub async fn put_all(&self, objects: Vec<(Vec<u8>, Vec<u8>)>) -> Result<(), String> {
         match self {
             Client::Etcd(client) => client.put_all(&objects).await,
@@ -53,7 +53,7 @@ impl Client {
         }
     }
 
-    /// Fails unless the key is there.
+    /// Reads a key. Fails if it does not exist.
     pub async fn get(&self, key: &[u8], local: bool) -> Result<(), String> {
         let length = match self {
             Client::Etcd(client) => client.get(key, local).await?,
@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-/// Figures of one round; times in milliseconds.
+/// The results of one round. Latencies are in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Figures {
     pub rate: f64,
@@ -73,7 +73,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Of sorted times in microseconds.
+    /// Computes the results from sorted latencies in microseconds.
     pub fn of(times: &[u32], failed: usize, length: Duration) -> Figures {
         let at =
             |share: usize| times.get(times.len() * share / 100).map_or(0.0, |us| f64::from(*us) / 1000.0);
@@ -88,7 +88,7 @@ impl fmt::Display for Figures {
     }
 }
 
-/// The round of median rate.
+/// The round with the median rate, with the failures of all rounds.
 pub fn median(mut rounds: Vec<Figures>) -> Figures {
     rounds.sort_by(|a, b| a.rate.total_cmp(&b.rate));
     let failed = rounds.iter().map(|round| round.failed).sum();
@@ -97,7 +97,7 @@ pub fn median(mut rounds: Vec<Figures>) -> Figures {
         .map_or(Figures { rate: 0.0, p50: 0.0, p99: 0.0, failed }, |middle| Figures { failed, ..*middle })
 }
 
-/// Runs an async block on a thread with the outside's network.
+/// Runs an async block on a thread in the external network's namespace.
 pub fn outside<S: System, T: Send>(
     system: &S,
     act: impl AsyncFnOnce() -> Result<T, BenchError> + Send,
@@ -109,7 +109,7 @@ pub fn outside<S: System, T: Send>(
     system.bed().outside().within(run)?
 }
 
-/// One round. The first client asks the leader's host; then one host after the other.
+/// Runs one round. Clients are assigned to hosts round-robin, starting with the leader.
 pub fn round<S: System + Sync>(
     system: &S,
     work: Work,
@@ -147,7 +147,7 @@ pub fn round<S: System + Sync>(
     })
 }
 
-/// Linearizable reads of one client at `host` while others write by way of the leader.
+/// Measures one client's linearizable reads at `host` while other clients write through the leader.
 pub fn reads_beside_writes<S: System + Sync>(
     system: &S,
     host: usize,
@@ -183,13 +183,13 @@ fn read_key(number: u64) -> Vec<u8> {
     format!("stream/read/{:08}", number % READ_KEYS).into_bytes()
 }
 
-/// What one client saw.
+/// The results of one client.
 #[derive(Default)]
 struct Asked {
-    /// In microseconds, of what ended in the measured time.
+    /// Latencies in microseconds of the requests that completed in the measured period.
     times: Vec<u32>,
     failed: usize,
-    /// Before the measured time as well.
+    /// Successful requests, including those during the warm-up.
     succeeded: u64,
 }
 

@@ -30,22 +30,23 @@ const OBSERVERS: usize = 20;
 const ALL: usize = VOTERS + OBSERVERS;
 const NEIGHBOURS: usize = VOTERS + 12;
 const CLIENTS: [usize; 3] = [1, 16, 64];
-/// Observers that are left when reads are measured.
+/// The number of observers that keep running while reads are measured.
 const READERS: usize = 3;
-/// Rounds of each kind, and how long one lasts, …
+/// The default number of rounds of each kind, and their duration.
 const ROUNDS: (usize, Duration) = (5, ROUND);
-/// … and where numbers of clients are named: short ones, because the machine's own speed changes by a third within half a minute.
+/// The same for explicit client counts. Rounds are short, because the machine's speed varies by a third within half a
+/// minute.
 const ROUNDS_NAMED: (usize, Duration) = (40, Duration::from_secs(2));
 
-/// One round.
+/// The measurements of one round.
 #[derive(Clone, Copy)]
 struct Measured {
     figures: Figures,
-    /// While it warmed up, too.
+    /// The number of writes, including the warm-up.
     writes: f64,
-    /// Seconds of processor: the leader's, another voter's, an observer's.
+    /// CPU seconds used by the leader, another voter and an observer.
     used: [f64; 3],
-    /// Share of the other cores that was busy.
+    /// The utilization of the cores that do not run the voters.
     busy: f64,
 }
 
@@ -55,7 +56,8 @@ struct Clusters {
     neighbour: ours::Ours,
 }
 
-/// With as many clients as `named` says, each number for longer, and only what the aim is about: else with all of `CLIENTS`.
+/// Runs the benchmark for each of `CLIENTS`. If `named` has client counts, it uses those instead, measures each for
+/// longer, and runs only the write comparison with pinned cores.
 pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     let on_disk = |_: &Host| Ok(());
     let plain = Cluster::form_with("bench-plain", &directory.join("plain"), VOTERS, on_disk)?;
@@ -100,7 +102,7 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// What is measured.
+/// The kinds of rounds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// The cluster without observers.
@@ -121,7 +123,7 @@ impl Kind {
     }
 }
 
-/// Gives a host a disk of its own, in memory.
+/// Mounts a tmpfs as a host's data directory.
 fn in_memory(host: &Host) -> Result<(), BenchError> {
     let own_disk = ["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", "/var/lib/skein"];
     match host.run(own_disk)?.success() {
@@ -130,7 +132,7 @@ fn in_memory(host: &Host) -> Result<(), BenchError> {
     }
 }
 
-/// Lets the observers join, and waits until each has all.
+/// Joins the observers, and waits until each has caught up.
 fn observe(system: &ours::Ours) -> Result<(), BenchError> {
     for host in system.cluster.bed.hosts().iter().skip(VOTERS) {
         in_memory(host)?;
@@ -143,7 +145,8 @@ fn observe(system: &ours::Ours) -> Result<(), BenchError> {
     until_all_have_all(system, system.cluster.bed.hosts().len())
 }
 
-/// Ends all observers but a few: twenty processes that share a core wait for it longer than for any feed, and a machine has one.
+/// Kills all but a few observers. With twenty on one core, waiting for the CPU would dominate replication latency,
+/// whereas a real machine runs only one.
 fn leave_few(system: &ours::Ours) -> Result<(), BenchError> {
     for host in system.cluster.bed.hosts().iter().skip(VOTERS + READERS) {
         host.stop_agent(Signal::SIGKILL)?;
@@ -151,7 +154,7 @@ fn leave_few(system: &ours::Ours) -> Result<(), BenchError> {
     until_all_have_all(system, VOTERS + READERS)
 }
 
-/// The observers among the first so many machines.
+/// Waits until the observers among the first `machines` hosts have caught up with the leader.
 fn until_all_have_all(system: &ours::Ours, machines: usize) -> Result<(), BenchError> {
     let written = system.cluster.status(system.leader()?)?["revision"].as_u64();
     let is_fed = |index: usize| {
@@ -162,7 +165,7 @@ fn until_all_have_all(system: &ours::Ours, machines: usize) -> Result<(), BenchE
 }
 
 impl Clusters {
-    /// Rounds of all kinds, each time in another order.
+    /// Runs rounds of all kinds, in a different order each turn.
     fn compare(
         &self,
         cores: &Cores,
@@ -186,7 +189,7 @@ impl Clusters {
         Ok(())
     }
 
-    /// Voters of the first two and the load on one core, all else on the others.
+    /// Pins the load generator and the voters of the two measured clusters to one core, and the rest to the others.
     fn divide(&self, cores: &Cores) -> Result<(), BenchError> {
         pin_process(std::process::id().cast_signed(), &cores.voters)?;
         for (system, voters) in [(&self.plain, VOTERS), (&self.observed, VOTERS), (&self.neighbour, 0)] {
@@ -203,7 +206,7 @@ impl Clusters {
         Ok(())
     }
 
-    /// The cluster without observers, while the neighbour takes writes of as many clients.
+    /// Measures the cluster without observers, while the same number of clients write to the neighbour.
     fn measure_beside(
         &self,
         clients: usize,
@@ -227,7 +230,7 @@ impl Clusters {
     }
 }
 
-/// The core of voters and load, and the others.
+/// The core for the voters and the load generator, and the remaining cores.
 struct Cores {
     disk: usize,
     count: usize,
@@ -243,12 +246,12 @@ impl Cores {
             (0..count).filter(|core| wanted(*core)).try_for_each(|core| set.set(core)).map(|()| set)
         };
         let voters = set(&|core| core == disk).map_err(io::Error::from)?;
-        // A machine with one core has no others.
+        // On a single-core machine, both sets contain that core.
         let others = set(&|core| core != disk || count == 1).map_err(io::Error::from)?;
         Ok(Cores { disk, count, voters, others })
     }
 
-    /// Of all but the voters' core (proc_stat(5)).
+    /// The CPU ticks of all cores except the voters' (proc_stat(5)).
     fn ticks(&self) -> io::Result<Ticks> {
         let mut ticks = Ticks { busy: 0.0, all: 0.0 };
         for line in std::fs::read_to_string("/proc/stat")?.lines() {
@@ -259,20 +262,20 @@ impl Cores {
             }
             let spent: Vec<f64> = words.take(8).map(|word| word.parse().unwrap_or(0.0)).collect();
             let all = spent.iter().sum::<f64>();
-            // Idle, and idle while the disk works.
+            // Subtract idle and iowait time.
             ticks.busy += all - spent.iter().skip(3).take(2).sum::<f64>();
             ticks.all += all;
         }
         Ok(ticks)
     }
 
-    /// The others, as the kernel's masks have it.
+    /// The other cores as a kernel CPU mask.
     fn mask(&self) -> u64 {
         ((1 << self.count.min(63)) - 1) & !(1 << self.disk)
     }
 }
 
-/// Who feeds the observers.
+/// Summarizes which nodes the observers replicate from.
 fn sources(system: &ours::Ours) -> Result<String, BenchError> {
     let leader = system.leader()?;
     let names: Vec<serde_json::Value> = (0..VOTERS)
@@ -292,7 +295,7 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
     ))
 }
 
-/// What agents take that nobody asks anything: no small part of what they take beside writes.
+/// Measures the agents' idle CPU use, which is a significant part of their use under write load.
 fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
     let pids = (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
     let used = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
@@ -307,7 +310,7 @@ fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// What became of each kind's rounds. Each is compared with those before it: the median of what rounds of the same turn make.
+/// Prints the results of each kind. Each is compared with the earlier kinds by the median of the per-turn rate ratios.
 fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
     for (at, (kind, rounds)) in kinds.iter().zip(measured).enumerate() {
         let figures = load::median(rounds.iter().map(|round| round.figures).collect());
@@ -357,7 +360,7 @@ fn measure(
     Ok(Measured { figures, writes: figures.rate * length.as_secs_f64() * 1.2, used, busy })
 }
 
-/// What the other cores have done since the machine started, in clock ticks.
+/// The busy and total time of the other cores since boot, in clock ticks.
 struct Ticks {
     busy: f64,
     all: f64,
@@ -385,14 +388,15 @@ fn disk_core() -> usize {
     (0..served.len()).max_by_key(|core| served[*core]).unwrap_or(0)
 }
 
-/// Keeps a process's threads, and those that they will make, on these cores. Twice: a thread may have been made by one that was not kept yet.
+/// Pins a process's threads, and those that they create later, to these cores. It takes two passes, because a thread
+/// that is not pinned yet may create another during the first.
 fn pin_process(pid: i32, cores: &CpuSet) -> Result<(), BenchError> {
     let threads = || std::fs::read_dir(format!("/proc/{pid}/task"));
     for thread in threads()?.chain(threads()?).flatten() {
         let thread = thread.file_name().to_str().and_then(|name| name.parse().ok());
         let Some(thread) = thread else { continue };
         match sched_setaffinity(Pid::from_raw(thread), cores) {
-            // It has ended since.
+            // ESRCH: the thread has exited in the meantime.
             Ok(()) | Err(nix::Error::ESRCH) => {}
             Err(errno) => return Err(BenchError::Io(errno.into())),
         }
@@ -400,7 +404,7 @@ fn pin_process(pid: i32, cores: &CpuSet) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Has the cores of this mask receive a host's packets.
+/// Steers a host's received packets to the cores in this mask.
 fn receive_on(host: &Host, mask: u64) -> Result<(), BenchError> {
     let set = format!("for queue in /sys/class/net/*/queues/rx-*; do echo {mask:x} > $queue/rps_cpus; done");
     match host.run(["sh", "-c", set.as_str()])?.success() {

@@ -31,14 +31,14 @@ impl Ours {
         Ours::of(cluster)
     }
 
-    /// A cluster that runs.
+    /// Wraps a running cluster.
     pub fn of(cluster: Cluster) -> Result<Ours, BenchError> {
         let access = access(&cluster.api(0))?;
         Ok(Ours { cluster, access, written: AtomicU64::new(0) })
     }
 }
 
-/// What the administrator uses towards any agent.
+/// The administrator's TLS settings, which are valid for any agent.
 pub fn access(api: &Api) -> Result<Access, BenchError> {
     let config = api.get("/skein/v1/kubeconfig")?;
     let text = |value: &serde_json::Value| {
@@ -114,7 +114,7 @@ impl System for Ours {
     }
 }
 
-/// Both ends prove who they are, by the same suites and curves for both systems.
+/// A mutual TLS configuration, with the same cipher suites and curves for both systems.
 pub fn client_tls(
     authority: &str,
     certificate: &str,

@@ -16,12 +16,12 @@ use crate::clock;
 const OBJECTS: u64 = 1_000_000;
 const EACH: u64 = 500;
 const UNDER_WAY: usize = 4;
-/// etcd takes a snapshot after 100,000 entries, and reads the log from there on when it starts. Its entries have 128 objects here: it is to do so after
-/// as many objects as it would by default.
+/// By default, etcd takes a snapshot every 100,000 entries, and replays the log from there at startup. Each entry has
+/// 128 objects here, so this count gives the same number of objects per snapshot as the default.
 const SNAPSHOTS: &str = "--snapshot-count=781";
-/// Restarts of each.
+/// The number of restarts of each system.
 const ROUNDS: usize = 3;
-/// Between two of them: whoever came back has nothing left to do.
+/// The pause between restarts, which lets the restarted member finish its work.
 const REST: Duration = Duration::from_secs(3);
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -34,7 +34,7 @@ pub fn run(directory: &Path, beside_etcd: bool) -> Result<(), BenchError> {
         restart(&ours)?;
         etcd.iter().try_for_each(restart)?;
     }
-    // What comes now is ours alone, without a busy neighbour.
+    // The rest measures only skein, so stop etcd to avoid interference.
     drop(etcd);
     returning::run(&ours, directory)
 }
@@ -52,7 +52,7 @@ fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Restarts a member that does not lead.
+/// Restarts a follower.
 fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     std::thread::sleep(REST);
     let victim = (system.leader()? + 1) % 3;
@@ -84,7 +84,7 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Uses as much memory as a member will, and gives it back: µs for each page.
+/// Touches and frees as much memory as a member will use. Returns the µs per page.
 fn touch_memory() -> f64 {
     const PAGE: usize = 4 << 10;
     const PAGES: usize = (2 << 30) / PAGE;
@@ -95,7 +95,7 @@ fn touch_memory() -> f64 {
     begun.elapsed().as_secs_f64() * 1e6 / PAGES as f64
 }
 
-/// User and system time of a process, in clock ticks of 10 ms: what else the machine does is not in it.
+/// A process's user and system CPU time in milliseconds, with a resolution of 10 ms. It excludes other processes.
 fn processor_ms(pid: i32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace();

@@ -13,10 +13,11 @@ use super::{System, load, ours};
 use crate::clock;
 
 const WRITERS: usize = 16;
-/// So big that the log holds no more, after that time, what the voter lacks; and the same keys again, so that the state stays as it is.
+/// Large enough that the entries which the voter misses during `AWAY` are no longer in the log. The same keys are
+/// rewritten, so the size of the state stays constant.
 const VALUE_BYTES: usize = 32 << 10;
 const KEYS: u64 = 500;
-/// Between two writes of one writer: some 10 MB a second of all.
+/// The pause between one writer's writes, for about 10 MB per second in total.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Longer than `raft_store::timing::LAGGARD_MS`.
 const AWAY: Duration = Duration::from_secs(15);
@@ -53,7 +54,7 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
     })
 }
 
-/// Does it while writers write, and prints what they and the members saw of it.
+/// Runs `work` under write load, and prints its effect on the writers and the members.
 fn measure(
     system: &ours::Ours,
     what: &str,
@@ -62,7 +63,7 @@ fn measure(
     let leader = system.leader()?;
     let term = || Ok::<_, BenchError>(system.cluster.status(leader)?["term"].clone());
     let before = term()?;
-    // From now on the kernel counts the most that each takes anew (proc_pid_clear_refs(5)).
+    // Reset each member's peak memory counter (proc_pid_clear_refs(5)).
     system.pids().into_iter().try_for_each(|pid| std::fs::write(format!("/proc/{pid}/clear_refs"), "5"))?;
     let (ended, longest_ms, writes) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let took = clock::threads(|scope| {

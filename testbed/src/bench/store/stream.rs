@@ -62,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Bytes of the value.
+    /// Reads a key and returns the size of its value in bytes.
     pub async fn get(&self, key: &[u8], local: bool) -> Result<usize, String> {
         let read = if local { Read::Local } else { Read::Linearizable };
         match self.ask(Ask::Get { key: Key::from(key), read }).await? {

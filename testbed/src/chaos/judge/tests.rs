@@ -20,7 +20,7 @@ fn list(stale: bool, at: u64, item: (u64, u64), called: u64) -> List {
     List { host: 1, stale, at_least: 0, unsure: false, at, items, called, returned }
 }
 
-/// Created at 11, written at 12, swapped at 14, an unknown write at 15, deleted at 17; two watches hear it.
+/// Created at 11, written at 12, swapped at 14, an unknown write at 15, deleted at 17. Two watches observe it.
 fn right() -> History {
     let told = vec![
         event(11, Some(100), 5),
@@ -74,7 +74,7 @@ fn a_lost_write_is_found() {
     let mut history = right();
     history.calls.push(call(Ask::Write(104), done(104, 16), 57, 58));
     assert!(wrong(&history).contains("C3: "), "{}", wrong(&history));
-    // Also by those that know no revisions.
+    // The linearizability check, which ignores revisions, also detects it.
     let mut history = right();
     history.calls[1] = call(Ask::Write(104), done(104, 500), 11, 20);
     assert!(wrong(&history).contains("not linearizable"), "{}", wrong(&history));

@@ -9,7 +9,7 @@ check_upgrade-data() {
     before=$(inventory) running=$(processes)
     expect "upgrade-data: containers before" "$(wc -w <<<"$running")" 6
 
-    testbed shell outside sh -c 'echo $$ >"$0"; while :; do curl -s -m 30 "$1" || echo failed; sleep 0.2; done' \
+    testbed shell outside sh -c 'echo $$ >"$0"; while :; do curl -s -m 30 "$1" || echo "curl-exit-$?-at-$(date +%T)"; sleep 0.2; done' \
         "$work/client.pid" "http://$(address 3):30080" >"$requests" 2>/dev/null </dev/null &
     client=$!
     give 1 target/dist/skein_*.deb

@@ -219,6 +219,10 @@ impl Logs {
                     // A container that has not started does not prevent reading the others.
                     Err(error) => {
                         output::warn(&format!("{label}: {error}"));
+                        if matches!(&error, CommandError::Client(error) if error.code().is_none_or(|code| code >= 500))
+                        {
+                            outcome = Err(CommandError::Incomplete("not all logs could be read".into()));
+                        }
                         failure = Some(error);
                     }
                 }

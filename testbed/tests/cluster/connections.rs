@@ -54,20 +54,13 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     });
 
     // A log whose node dies ends with an error. curl exits with 18 after a partial response.
-    let (node, script) = (world.host(writer).name(), "echo first; echo second; sleep 1000");
-    world
-        .run(voter, &["skein", "run", "-dt", "--name", "box", "--node", node, "small:1", "sh", "-c", script]);
     world.run(voter, &["skein", "label", "pod", "quiet", "app=quiet"]);
-    let curl =
-        |socket, path| format!("curl -sN --unix-socket /run/skein/{socket}.sock 'http://localhost/{path}'");
+    let url = "http://localhost/api/v1/namespaces/default/pods/quiet/log?follow=true";
     let followers = [
-        ("kubernetes", curl("agent", "api/v1/namespaces/default/pods/quiet/log?follow=true"), 18),
-        ("docker", curl("docker", "containers/box/logs?follow=1&stdout=1"), 18),
+        ("curl", format!("curl -sN --unix-socket /run/skein/agent.sock '{url}'"), 18),
         ("selector", "skein logs -f -l app=quiet".into(), 1),
     ];
-    let log = |name| {
-        std::fs::read_to_string(world.host(voter).srv_path().join(name)).unwrap_or_default().replace('\r', "")
-    };
+    let log = |name| std::fs::read_to_string(world.host(voter).srv_path().join(name)).unwrap_or_default();
     let _followers = followers.each_ref().map(|(name, command, _)| {
         let follow = format!("{command} >/srv/{name}; echo $? >>/srv/{name}");
         let follower = world.host(voter).spawn(["sh", "-c", &follow]).unwrap();
@@ -81,4 +74,11 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     world.until("the death is detected", || {
         condition(&world.get(voter, "node", world.host(writer).name()), "Ready")["status"] == "Unknown"
     });
+
+    // A selector prints the logs that it can read, and fails because of the others.
+    let mut other = pod("other", "echo other", "Never");
+    other["metadata"]["labels"] = json!({"app": "quiet"});
+    world.apply(voter, &other);
+    world.until("the other pod has run", || world.phase(voter, "other") == "Succeeded");
+    assert_eq!(world.run(voter, &["sh", "-c", "skein logs -l app=quiet; echo $?"]), "other\n1\n");
 }

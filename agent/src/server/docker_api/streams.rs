@@ -72,8 +72,6 @@ pub(super) struct Client {
     streams: Streams,
     input: mpsc::Receiver<ExecFrame>,
     output: mpsc::Sender<Bytes>,
-    /// Makes the response end with an error.
-    break_off: Box<dyn Fn() + Send + Sync>,
 }
 
 pub(super) fn upgrade(request: &mut Request<Incoming>) -> Option<OnUpgrade> {
@@ -88,7 +86,7 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
         "application/vnd.docker.multiplexed-stream"
     };
     let ((typed, input), (output, mut body)) = (mpsc::channel(WAITING), http::chunks(WAITING));
-    let client = Client { streams, input, output, break_off: Box::new(body.breaker()) };
+    let client = Client { streams, input, output };
     let Some(upgrade) = upgrade else { return (http::stream(kind, body.boxed()), client) };
     clock::spawn(async move {
         let Ok(connection) = upgrade.await else { return };
@@ -136,7 +134,7 @@ impl Client {
         Session { input, mut output }: Session,
         terminal: &Terminal,
     ) -> Option<i32> {
-        let (Client { streams, input: typed, output: sink, .. }, mut sizes) = (self, terminal.subscribe());
+        let (Client { streams, input: typed, output: sink }, mut sizes) = (self, terminal.subscribe());
         sizes.mark_changed();
         let resizing = async {
             while sizes.changed().await.is_ok() {
@@ -208,9 +206,7 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
     let session =
         logs::begin(&call.server.access, NAMESPACE, pod.name(), None, selection, call.time("until")?).await?;
     clock::spawn(async move {
-        if client.relay(session, &Terminal::default()).await.is_none() {
-            (client.break_off)();
-        }
+        client.relay(session, &Terminal::default()).await;
     });
     Ok(answer)
 }

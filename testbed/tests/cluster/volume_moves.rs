@@ -226,6 +226,10 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     refused(&["volume", "move", "data-db-0", to], "skein rm -f reader");
     refused(&["node", "drain", from, "--move-volumes"], "skein rm -f reader");
     db.skein(&["rm", "-f", "reader"]);
+    // A container without volumes also stops the drain, before anything has moved.
+    db.skein(&["run", "-d", "--reschedule", "--name", "other", "--node", from, "small:1", "sleep", "999"]);
+    refused(&["node", "drain", from, "--move-volumes"], "--reschedule applies only to a failed node");
+    db.skein(&["rm", "-f", "other"]);
 
     let said = db.skein(&["volume", "move", "data-db-0", to]);
     assert!(said.contains(&format!("Volumes data-db-0, wal-db-0 are now on {to}")), "{said}");

@@ -132,7 +132,12 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
     };
     let seconds = options.timeout.unwrap_or(0);
     let move_volumes = async |skips_refused| {
-        let all = tokio::time::timeout(left(seconds), moves::move_all(client, name, skips_refused)).await;
+        let moving = async {
+            let planned = moves::plan_all(client, name, skips_refused).await?;
+            check_controllers(client, name, options.force).await?;
+            moves::move_all(client, planned).await
+        };
+        let all = tokio::time::timeout(left(seconds), moving).await;
         all.map_err(|_| {
             CommandError::Timeout(format!(
                 "draining \"{name}\" timed out after {seconds} s: a volume is still being moved. Run the command again to continue"
@@ -238,24 +243,38 @@ fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
     )))
 }
 
+fn text(pod: &Value, field: &str) -> String {
+    pod["metadata"][field].as_str().unwrap_or("").into()
+}
+
+fn ended(pod: &Value) -> bool {
+    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+}
+
+/// Unless forced, fails if an eviction would delete a pod that nothing recreates.
+async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
+    let mut pods = pods_of(client, name).await?;
+    pods.retain(|pod| !ended(pod) && pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty));
+    if pods.is_empty() || force {
+        return Ok(());
+    }
+    let names: Vec<_> =
+        pods.iter().map(|pod| format!("{}/{}", text(pod, "namespace"), text(pod, "name"))).collect();
+    let hint =
+        if pods.iter().any(|pod| pod["metadata"]["annotations"][api::containers::RESCHEDULE].is_string()) {
+            "\n  --reschedule applies only to a failed node: run such a container again on another node"
+        } else {
+            ""
+        };
+    Err(CommandError::Conflict(format!(
+        "these pods have no controller to recreate them: {}; delete them, or add --force{hint}",
+        names.join(", ")
+    )))
+}
+
 /// Cordons the node and evicts its pods. Returns the number evicted.
 async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, CommandError> {
-    let pods = pods_of(client, name).await?;
-    let text = |pod: &Value, field: &str| pod["metadata"][field].as_str().unwrap_or("").to_string();
-    let ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-    let owned =
-        |pod: &Value| pod["metadata"]["ownerReferences"].as_array().is_some_and(|list| !list.is_empty());
-    let alone: Vec<String> = pods
-        .iter()
-        .filter(|pod| !owned(pod) && !ended(pod))
-        .map(|pod| format!("{}/{}", text(pod, "namespace"), text(pod, "name")))
-        .collect();
-    if !alone.is_empty() && !force {
-        return Err(CommandError::Conflict(format!(
-            "these pods have no controller to recreate them: {}; delete them, or add --force",
-            alone.join(", ")
-        )));
-    }
+    check_controllers(client, name, force).await?;
     mark(client, name, true).await?;
     // The pods are listed after cordoning, so the list includes every pod bound before that.
     let mut moved = 0;

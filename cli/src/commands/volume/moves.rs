@@ -187,8 +187,12 @@ fn is_movable(volume: &Object) -> bool {
     provisioned_path(volume).is_some() && PersistentVolume::of(volume).status().phase() == VolumePhase::Bound
 }
 
-/// Moves a node's volumes, one group at a time. Unless `skips_refused` is set, all are checked before the first one moves.
-pub async fn move_all(client: &Client, node: &str, skips_refused: bool) -> Result<(), CommandError> {
+/// The requests that move a node's volumes. Fails if one would be refused, unless `skips_refused` is set.
+pub async fn plan_all(
+    client: &Client,
+    node: &str,
+    skips_refused: bool,
+) -> Result<Vec<MoveRequest>, CommandError> {
     let mut pending = Vec::new();
     for volume in volumes_on(client, node).await?.iter().filter(|volume| is_movable(volume)) {
         let claim = PersistentVolume::of(volume).spec().claim_ref();
@@ -208,6 +212,11 @@ pub async fn move_all(client: &Client, node: &str, skips_refused: bool) -> Resul
         }
         pending.push(MoveRequest { dry_run: false, ..request });
     }
+    Ok(pending)
+}
+
+/// Moves volumes, one group at a time.
+pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<(), CommandError> {
     while let Some(request) = pending.pop() {
         let record = match running(client, &request.namespace, &request.claims[0]).await? {
             Some(running) => running,

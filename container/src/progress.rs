@@ -56,7 +56,7 @@ pub fn status_of(pod: &Value) -> Status {
     };
     match waiting["reason"].as_str().unwrap_or("") {
         _ if is_lost(pod) => Status::Blocked(format!(
-            "node {} is unreachable: the request takes effect when the node is back; 'skein rm -f' forces the container's removal",
+            "node {} is unreachable: wait until it is back, when a requested start or stop takes effect. To give up the container, use 'skein rm -f'",
             pod["spec"]["nodeName"].as_str().unwrap_or("")
         )),
         _ if state["running"].is_object() => Status::Running,

@@ -228,7 +228,7 @@ impl Scope<'_> {
             return match self.volume(view, &claim)["Node"].as_str().unwrap_or("") {
                 own if own.is_empty() || node.is_empty() || own == node => Ok(()),
                 own => Err(ApiError::BadRequest(format!(
-                    "volume {name} is on node {own}: use '--node {own}' to run the container there"
+                    "volume {name} is on node {own}: use '--node {own}' to run the container there, or run Compose on that node"
                 ))),
             };
         }

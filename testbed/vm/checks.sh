@@ -79,8 +79,16 @@ remove() { on 1 skein delete pod "$@" >/dev/null; }
 process() { on "$1" "cat /sys/fs/cgroup/skein/pod$(field "$2" .metadata.uid)/c/cgroup.procs" | sed -n 1p; }
 score() { on "$1" "cat /proc/$2/oom_score_adj"; }
 
+# Applies standard input. Retries only if a check has set $apply_seconds.
+apply() {
+    local manifest
+    manifest=$(cat)
+    attempt() { on 1 skein apply -f - >/dev/null <<<"$manifest"; }
+    within "${apply_seconds:-0}" "the manifest is applied" attempt
+}
+
 web() {
-    on 1 skein apply -f - >/dev/null <<'YAML'
+    apply <<'YAML'
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}

@@ -31,6 +31,9 @@ check_upgrade-data() {
 
 # Puts a release's binary, installer and unit into $work.
 unpack_release() {
+    # Under emulation, the releases often lose their leader, and the write in progress with it. The set-up retries.
+    # shellcheck disable=SC2034
+    apply_seconds=60
     scripts/released.sh "$1"
     strip -o "$work/old" ".cache/released/$1/skein"
     git archive "$1" scripts/install.sh packaging/skein.service | tar -x -C "$work" --strip-components=1
@@ -48,13 +51,13 @@ old_kubectl() { testbed shell outside "$kubectl" --kubeconfig "$work/kubeconfig"
 upgrade_workloads() {
     kubectl=$(PATH=.cache/tools/bin:$PATH command -v kubectl | xargs realpath)
     on 1 skein kubeconfig >"$work/kubeconfig"
-    quietly 1 'mkdir context; printf "FROM busybox:1\nRUN echo layer >/built\n" >context/Dockerfile; skein build -t built:1 context'
-    quietly 2 'skein run -d --name files --restart always -v files:/www -p 8080:80 built:1 httpd -f -p 80 -h /www'
+    within 90 "the image is built" quietly 1 'mkdir -p context; printf "FROM busybox:1\nRUN echo layer >/built\n" >context/Dockerfile; skein build -t built:1 context'
+    within 90 "the container runs" quietly 2 'skein start files || skein run -d --name files --restart always -v files:/www -p 8080:80 built:1 httpd -f -p 80 -h /www'
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop.test -addext subjectAltName=DNS:shop.test \
         -keyout "$work/tls.key" -out "$work/tls.crt" 2>/dev/null
-    old_kubectl create secret tls shop --cert "$work/tls.crt" --key "$work/tls.key" >/dev/null
-    old_kubectl create ingress shop --rule 'shop.test/*=web:80,tls=shop' >/dev/null
-    on 1 skein apply -f - >/dev/null <<'YAML'
+    old_kubectl create secret tls shop --cert "$work/tls.crt" --key "$work/tls.key" --dry-run=client -o yaml | apply
+    old_kubectl create ingress shop --rule 'shop.test/*=web:80,tls=shop' --dry-run=client -o yaml | apply
+    apply <<'YAML'
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: db}

@@ -14,6 +14,8 @@ pub struct Version(pub u32);
 
 /// The oldest version that this binary supports.
 pub const OLDEST: Version = Version(3);
+/// The newest version that this binary supports. Every format introduced by skein 0.3.0 is gated on it.
+pub const NEWEST: Version = Version(6);
 /// Added probes of a node's kernel, and queries of the network state that a node has applied.
 pub const KERNEL_PROBES: Version = Version(4);
 /// Added terminals, attach and port forwarding between nodes.
@@ -26,8 +28,6 @@ pub const PULLS: Version = Version(4);
 pub const REGISTRY: Version = Version(4);
 /// Added user-defined networks and load balancer addresses.
 pub const NETWORKS: Version = Version(4);
-/// The newest version that this binary supports. Every format introduced by skein 0.2.0 is gated on it.
-pub const NEWEST: Version = Version(5);
 /// Added pod fencing: nodes arm a guard, and the leader waits for their leases to expire.
 pub const FENCING: Version = Version(5);
 /// Added image records with a manifest for each CPU architecture.

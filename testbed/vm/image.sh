@@ -11,8 +11,8 @@ version=$(sha256sum <"$0")
 packages=systemd,systemd-sysv,dbus,udev,procps,iproute2,nftables,openssh-server,sudo,curl,ca-certificates,zstd,initramfs-tools
 case ${2:-debian-12} in
     debian-12) suite=bookworm arch=amd64 packages+=,grub-pc-bin,nfs-kernel-server,tcpdump ;;
-    # With the NSS modules of a desktop installation.
-    debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname ;;
+    # With AppArmor and the NSS modules of a desktop installation. tcpdump brings an AppArmor profile.
+    debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname,apparmor,tcpdump ;;
     debian-12-arm64) suite=bookworm arch=arm64 ;;
     *) echo "vm: unknown system '$2'" >&2; exit 2 ;;
 esac

@@ -166,12 +166,14 @@ fn a_killed_host_leaves_no_process_zombie_or_cgroup() {
     let bed = common::bed("clean", 1);
     let host = bed.host("host1").unwrap();
     // A frozen process, a daemon whose parent is gone, a nested namespace, a pinned mount.
-    let parent = host.cgroup_parent();
+    let is_v2 = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let hierarchy = if is_v2 { "/sys/fs/cgroup" } else { "/sys/fs/cgroup/freezer" };
+    let freeze = if is_v2 { "echo 1 >cgroup.freeze" } else { "echo FROZEN >freezer.state" };
+    let cgroup = format!("{hierarchy}{}/pod", host.cgroup_parent());
     let script = format!(
-        "mkdir -p /sys/fs/cgroup/freezer{parent}/pod && (setsid sleep 1000 &) && setsid sleep 1001 & \
+        "mkdir -p {cgroup}; (setsid sleep 1000 &); setsid sleep 1001 & \
          unshare --net --mount sleep 1002 & touch /run/skein/pin; mount --bind /proc/self/ns/net /run/skein/pin; \
-         sleep 1003 & echo $! > /sys/fs/cgroup/freezer{parent}/pod/cgroup.procs; \
-         echo FROZEN > /sys/fs/cgroup/freezer{parent}/pod/freezer.state; true"
+         sleep 1003 & cd {cgroup} && echo $! >cgroup.procs && {freeze}"
     );
     host.ok(["sh", "-c", &script]).unwrap();
     host.ok(["sh", "-c", "for i in 1 2 3 4 5; do (setsid true &); done"]).unwrap();

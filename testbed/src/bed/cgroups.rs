@@ -96,12 +96,15 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        inherit_cpuset(&above, &directory)?;
+        if !hierarchy.v2 {
+            inherit_cpuset(&above, &directory)?;
+        }
     }
     Ok(())
 }
 
-/// In cgroup v1, a new cpuset has no CPUs, so nothing can run in it until it copies its parent's.
+/// In cgroup v1, a new cpuset has no CPUs, so nothing can run in it until it copies its parent's. In v2, an
+/// empty one stands for its parent's.
 fn inherit_cpuset(above: &Path, directory: &Path) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
         match fs::read_to_string(directory.join(file)) {

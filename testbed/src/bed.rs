@@ -22,6 +22,7 @@ pub use record::{RUN_SUBDIRECTORY, clean_up, init_of, is_testbed, owner_of, proc
 use crate::host::{Host, HostError};
 use crate::namespace::ToolError;
 use crate::outside::Outside;
+use crate::slowdown::{self, InvalidSlowdown};
 use cgroups::CgroupError;
 use record::Record;
 use switch::Switch;
@@ -60,6 +61,8 @@ pub enum BedError {
         "cannot create a namespace: {0}; this needs CAP_SYS_ADMIN and a kernel with net, pid, uts and ipc namespaces"
     )]
     Namespace(io::Error),
+    #[error(transparent)]
+    Slowdown(#[from] InvalidSlowdown),
     #[error(transparent)]
     Tool(#[from] ToolError),
     #[error(transparent)]
@@ -107,6 +110,8 @@ impl Bed {
         if !nix::unistd::geteuid().is_root() {
             return Err(BedError::NotRoot);
         }
+        slowdown::factor()?;
+
         let count = u8::try_from(config.hosts).ok().filter(|n| (1..=MOST_HOSTS).contains(n));
         let count = count.ok_or(BedError::HostCount { wanted: config.hosts })?;
         let config = config.prepared()?;

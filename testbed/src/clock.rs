@@ -1,7 +1,22 @@
 //! The only module of the testbed that reads clocks and spawns tasks and threads.
 
-pub use scenario::clock::{now, poll, thread, threads};
+use std::time::Duration;
+
+pub use scenario::clock::{now, thread, threads};
 use tokio::task::JoinSet;
+
+use crate::slowdown;
+
+/// Waits for something that should happen: calls `check` every `interval` until it returns a value. The timeout is
+/// stretched on a [slow machine](slowdown).
+pub fn poll<T>(timeout: Duration, interval: Duration, check: impl FnMut() -> Option<T>) -> Option<T> {
+    scenario::clock::poll(slowdown::stretch(timeout), interval, check)
+}
+
+/// Like [`poll`], for something that must not happen within a period. The period is never stretched.
+pub fn observe<T>(period: Duration, interval: Duration, check: impl FnMut() -> Option<T>) -> Option<T> {
+    scenario::clock::poll(period, interval, check)
+}
 
 /// Spawns a benchmark task, which ends with the benchmark's runtime.
 #[expect(clippy::disallowed_methods, reason = "the testbed's one place that starts tasks")]

@@ -25,7 +25,7 @@ use crate::bed::{BedError, OUTSIDE, Shared};
 use crate::namespace::{self, ToolError};
 use crate::process::{CommandFailed, Output};
 use crate::wire::{Bind, Setup};
-use crate::{clock, sys};
+use crate::{clock, slowdown, sys};
 use link::Link;
 
 const BOOT_LIMIT: Duration = Duration::from_secs(10);
@@ -280,7 +280,7 @@ impl Host {
     fn bury(&self, mut running: Running) -> Result<(), HostError> {
         running.init.kill().map_err(|source| self.io("killing its init", source))?;
         let (run, name) = (&self.shared.run, &self.name);
-        let end = clock::now() + DEATH_LIMIT;
+        let end = clock::now() + slowdown::stretch(DEATH_LIMIT);
         while running.init.try_wait().map_err(|source| self.io("waiting for its init", source))?.is_none() {
             if clock::now() > end {
                 return Err(HostError::Late { host: name.clone(), what: "shut down", limit: DEATH_LIMIT });

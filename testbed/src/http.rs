@@ -55,8 +55,9 @@ impl Api {
     ) -> Result<(Head, BufReader<UnixStream>), HttpError> {
         let failed = |cause| HttpError::Connect { path: self.socket.clone(), cause };
         let mut stream = UnixStream::connect(&self.socket).map_err(failed)?;
-        stream.set_read_timeout(Some(self.patience))?;
-        stream.set_write_timeout(Some(self.patience))?;
+        let timeout = crate::slowdown::stretch(self.patience);
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         let length = body.len();
         write!(
             stream,

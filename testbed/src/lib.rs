@@ -20,6 +20,7 @@ mod namespace;
 pub mod outside;
 pub mod playground;
 pub mod scenario;
+pub mod slowdown;
 pub mod small_image;
 mod sys;
 pub mod wire;

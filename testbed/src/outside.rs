@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::namespace;
 use crate::process::{self, Output};
-use crate::sys;
+use crate::{slowdown, sys};
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 
@@ -37,7 +37,7 @@ impl Outside {
         let mut command = Command::new(program);
         command.args(args);
         self.enter(&mut command)?;
-        process::run(command, argv.join(" "), &[], COMMAND_LIMIT)
+        process::run(command, argv.join(" "), &[], slowdown::stretch(COMMAND_LIMIT))
     }
 
     /// Makes a command start in the external network.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::clock;
 use crate::wire::{self, End, Order, Report};
+use crate::{clock, slowdown};
 
 const GONE: &str = "the host is gone";
 
@@ -155,7 +155,7 @@ impl Link {
     }
 
     fn wait<T>(&self, limit: Duration, look: impl Fn(&State) -> Option<T>) -> Option<T> {
-        let end = clock::now() + limit;
+        let end = clock::now() + slowdown::stretch(limit);
         let mut state = self.lock();
         loop {
             if let Some(found) = look(&state) {

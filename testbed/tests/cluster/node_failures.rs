@@ -86,7 +86,7 @@ fn a_node_that_only_the_leader_cannot_reach_is_not_dead() {
     world.bed.cut(&led, "host4").unwrap();
     world.bed.cut("host4", &led).unwrap();
     // Indirect probes usually prevent a suspicion. If one arises, a voter vetoes it.
-    let died = testbed::clock::poll(Duration::from_secs(10), Duration::from_millis(50), || {
+    let died = testbed::clock::observe(Duration::from_secs(10), Duration::from_millis(50), || {
         (state(&world, witness, "host4") == "dead").then_some(())
     });
     assert!(died.is_none(), "the others reach it");
@@ -170,7 +170,7 @@ fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
         world.bed.cut(&led, &name).unwrap();
         world.bed.cut(&name, &led).unwrap();
         world.run(silent, &["kill", "-CONT", &pid]);
-        let died = testbed::clock::poll(Duration::from_secs(4), Duration::from_millis(50), || {
+        let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
             (state(&world, witness, &name) == "dead").then_some(())
         });
         world.bed.heal().unwrap();
@@ -229,7 +229,7 @@ fn a_deleted_node_object_is_recreated_when_the_node_returns() {
     // Removal from the cluster is permanent.
     world.run(0, &["skein", "node", "rm", "host2", "--force"]);
     assert_eq!(world.get(0, "node", "host2"), Value::Null);
-    let back = testbed::clock::poll(Duration::from_secs(3), Duration::from_millis(50), || {
+    let back = testbed::clock::observe(Duration::from_secs(3), Duration::from_millis(50), || {
         (world.get(0, "node", "host2") != Value::Null).then_some(())
     });
     assert!(back.is_none(), "who is no member has no Node");

@@ -133,7 +133,7 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
     world.until("the leader defers the death", || {
         [0, 2].iter().any(|index| world.bed.logs(name(*index)).unwrap().contains("not declared dead yet"))
     });
-    let died = testbed::clock::poll(Duration::from_secs(4), Duration::from_millis(50), || {
+    let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
         (states()[1] == "dead").then_some(())
     });
     assert_eq!(died, None);

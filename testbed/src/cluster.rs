@@ -35,12 +35,12 @@ pub use error::ClusterError;
 pub use namespaces::shell_in;
 pub use scenario::cluster::{Applied, NodeState, NodeStatus};
 pub use scenario::fault::{Fault, Group, Percent, Port, Span, Target};
-pub use system::System;
+pub use system::{MachineSize, Machines, System};
 
 use crate::bed::{Bed, BedConfig, BedError, MOST_HOSTS, OUTSIDE};
 use crate::outside::Outside;
 use crate::process::Output;
-use crate::{clock, images, small_image};
+use crate::{clock, images, slowdown, small_image};
 use driver::Driver;
 use forward::Forward;
 use network::Network;
@@ -62,9 +62,8 @@ pub struct ClusterConfig {
     pub driver: DriverKind,
     /// Whether nodes can pull images, through an HTTP proxy in this process.
     pub allow_pulls: bool,
-    /// For the QEMU driver, in the order of the nodes. The last one applies to all further nodes.
-    #[serde(default)]
-    pub systems: Vec<System>,
+    /// For the QEMU driver.
+    pub machines: Machines,
 }
 
 /// A cluster. Dropping it stops the nodes and deletes their disks; logs stay.
@@ -107,7 +106,7 @@ impl Cluster {
             DriverKind::Qemu => Box::new(qemu::Qemu::new(
                 Arc::clone(&bed),
                 &images::cache().join("vm"),
-                &config.systems,
+                config.machines.clone(),
                 env,
                 is_bare,
             )?),
@@ -135,7 +134,7 @@ impl Cluster {
 
     /// The time to allow on these nodes for what takes `timeout` in namespaces.
     pub fn scaled(&self, timeout: Duration) -> Duration {
-        self.inner.scaled(timeout)
+        slowdown::stretch(self.inner.scaled(timeout))
     }
 
     /// Runs a command as root on a node, and kills it at the [scaled](Cluster::scaled) timeout.
@@ -146,7 +145,7 @@ impl Cluster {
         stdin: &[u8],
         timeout: Duration,
     ) -> Result<Output, ClusterError> {
-        self.inner.driver.run(self.inner.awake(node)?, argv, stdin, self.scaled(timeout))
+        self.inner.driver.run(self.inner.awake(node)?, argv, stdin, self.inner.scaled(timeout))
     }
 
     /// The command line that runs a command, or a shell, on a node with the caller's terminal.

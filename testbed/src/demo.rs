@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{ClusterConfig, DriverKind};
+use crate::cluster::{ClusterConfig, DriverKind, Machines};
 use crate::images::{self, Images};
 use crate::scenario::session::{INTERRUPTED, OnNodes, RunError as DemoError, Session, on_interrupt};
 use cluster::Cluster;
@@ -105,8 +105,13 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Ima
     transcript.title("A cluster");
     let cluster = transcript.step("skein init on host1, skein join on the others", || {
         let (directory, driver) = (config.directory.clone(), DriverKind::Namespaces);
-        let config =
-            ClusterConfig { nodes: HOSTS, directory, driver, allow_pulls: false, systems: Vec::new() };
+        let config = ClusterConfig {
+            nodes: HOSTS,
+            directory,
+            driver,
+            allow_pulls: false,
+            machines: Machines::default(),
+        };
         let cluster = crate::cluster::Cluster::start(&config)?;
         let addresses: Vec<String> = cluster.nodes().iter().map(|node| node.address.to_string()).collect();
         Ok((addresses.join(", "), cluster))

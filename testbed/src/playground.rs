@@ -10,13 +10,14 @@ use std::io::{self, BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::de::DeserializeOwned;
 
-use crate::cluster::{self, Applied, BUSYBOX, ClusterConfig, DriverKind, Fault, System, forward};
+use crate::cluster::{self, Applied, BUSYBOX, ClusterConfig, DriverKind, Fault, Machines, forward};
 use crate::{bed, clock, images, sys};
 pub use owner::serve;
 use protocol::{Endpoint, Launch, Request, Status};
@@ -35,9 +36,8 @@ pub enum Action {
         /// With --driver qemu: create machines without skein, powered off until `start`.
         #[arg(long, conflicts_with = "allow_pulls")]
         bare: bool,
-        /// With --driver qemu: the nodes' systems, in order and separated by commas; the last applies to all further nodes.
-        #[arg(long, value_enum, value_delimiter = ',')]
-        system: Vec<System>,
+        #[command(flatten)]
+        machines: Machines,
         #[command(flatten)]
         place: Place,
     },
@@ -106,21 +106,18 @@ fn print(text: &str) -> io::Result<()> {
     }
 }
 
+/// Copies the messages of a starting cluster to this process's standard error.
+fn show_progress(mut messages: ChildStderr) -> io::Result<JoinHandle<()>> {
+    clock::thread("progress", move || {
+        let _ = io::copy(&mut messages, &mut io::stderr());
+    })
+}
+
 pub fn run(action: Action) -> io::Result<()> {
     match action {
-        Action::Up { nodes, driver, allow_pulls, bare, system: systems, place } => {
-            if (bare || !systems.is_empty()) && driver != DriverKind::Qemu {
-                return Err(io::Error::other(format!(
-                    "--{} needs --driver qemu",
-                    if bare { "bare" } else { "system" }
-                )));
-            }
-            if !bare && systems.iter().any(|system| system.is_arm()) {
-                return Err(io::Error::other(
-                    "an arm64 machine needs --bare, and then the package of 'make package ARCH=arm64'",
-                ));
-            }
-            let config = ClusterConfig { nodes, directory: place.path()?, driver, allow_pulls, systems };
+        Action::Up { nodes, driver, allow_pulls, bare, machines, place } => {
+            machines.validate(driver, bare).map_err(io::Error::other)?;
+            let config = ClusterConfig { nodes, directory: place.path()?, driver, allow_pulls, machines };
             place.up(&Launch { config, bare })?;
         }
         Action::Status { output: Format::Text, place } => {
@@ -194,27 +191,32 @@ impl Place {
     }
 
     fn up(&self, launch: &Launch) -> io::Result<()> {
-        let (directory, nodes) = (launch.config.directory.display(), launch.config.nodes);
+        let directory = launch.config.directory.display();
         if self.is_running()? {
             let (status, down) = (self.hint("status"), self.hint("down"));
             return Err(io::Error::other(format!(
                 "a cluster is already running in {directory}: see '{status}', or stop it with '{down}'"
             )));
         }
-        if launch.config.driver == DriverKind::Qemu && !launch.bare {
-            eprintln!(
-                "Starting {nodes} virtual machines. This takes minutes the first time, and without KVM."
-            );
-        }
+
         let mut owner = Command::new(std::env::current_exe()?);
         owner.args(["own", &serde_json::to_string(launch)?]);
         // It must not keep the caller's terminal or pipes open.
-        owner.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        owner.stdin(Stdio::piped()).stdout(Stdio::piped());
+        // Only virtual machines report their progress. The init of a namespace node would inherit the pipe.
+        let has_progress = launch.config.driver == DriverKind::Qemu;
+        owner.stderr(if has_progress { Stdio::piped() } else { Stdio::null() });
         sys::fork_and_new_session(&mut owner);
         let mut owner = owner.spawn()?;
+
+        let progress = owner.stderr.take().map(show_progress).transpose()?;
         let mut report = BufReader::new(owner.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
         if let Err(error) = protocol::receive::<Result<(), String>>(&mut report)? {
             owner.wait()?;
+            // The owner's last messages may explain the error.
+            if let Some(progress) = progress {
+                let _ = progress.join();
+            }
             return Err(io::Error::other(error));
         }
         protocol::send(owner.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?, &())?;

@@ -24,7 +24,7 @@ use scenario::session::INVALID;
 use scenario::step::Action;
 
 use crate::bed::{self, BedError};
-use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind};
+use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind, Machines};
 use crate::report::terminal;
 use play::Chaos;
 use sabotage::Sabotage;
@@ -82,6 +82,8 @@ struct CommonArgs {
     /// What the nodes are made of.
     #[arg(long, value_enum, default_value = "namespaces")]
     driver: DriverKind,
+    #[command(flatten)]
+    machines: Machines,
     /// Let the nodes pull images through a proxy on this machine.
     #[arg(long)]
     allow_pulls: bool,
@@ -173,6 +175,10 @@ fn conduct(
     seed: u64,
     play: impl FnOnce(&mut Session) -> Result<Outcome, RunError>,
 ) -> ExitCode {
+    if let Err(error) = args.machines.validate(args.driver, false) {
+        return invalid(error);
+    }
+
     let directory = args.directory.clone().unwrap_or_else(|| crate::images::cache().join(default_directory));
     terminal::print(&format!("{}: starting {} nodes, seed {seed}", scenario.name, scenario.nodes));
     let mut session = match start(args, &directory, scenario.nodes) {
@@ -214,7 +220,7 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
         directory: cluster,
         driver: args.driver,
         allow_pulls: args.allow_pulls,
-        systems: Vec::new(),
+        machines: args.machines.clone(),
     };
     Ok(Session::new(Cluster::start(&config)?, interrupted))
 }

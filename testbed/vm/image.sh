@@ -2,9 +2,9 @@
 # Builds the disk that `testbed --driver qemu` and Vagrant boot from: Debian without skein. Its kernel, initrd and root's ssh key
 # are written beside it. The disk is rebuilt when this script changes.
 #
-#   image.sh [DIRECTORY [SYSTEM]]     default: the checkout's .cache/vm, and debian-12; also debian-13 and debian-12-arm64
+#   image.sh [DIRECTORY [SYSTEM]]     default: the checkout's .cache/vm, and debian-12; also debian-13, debian-12-arm64 and minimal
 #
-# The testbed binary embeds this script, so it must not read other files of the checkout.
+# The testbed binary embeds this script and minimal.sh, so they must not read other files of the checkout.
 set -euo pipefail
 cache=$(realpath -m "${1:-$(dirname "$0")/../../.cache/vm}")
 version=$(sha256sum <"$0")
@@ -14,6 +14,11 @@ case ${2:-debian-12} in
     # With AppArmor and the NSS modules of a desktop installation. tcpdump brings an AppArmor profile.
     debian-13) suite=trixie arch=amd64 packages+=,network-manager,libpam-systemd,systemd-resolved,libnss-resolve,libnss-myhostname,apparmor,tcpdump ;;
     debian-12-arm64) suite=bookworm arch=arm64 ;;
+    minimal)
+        . "$(dirname "$0")/minimal.sh"
+        suite=bookworm arch=amd64 packages=$MINIMAL_PACKAGES
+        version+=$(sha256sum <"$(dirname "$0")/minimal.sh")
+        ;;
     *) echo "vm: unknown system '$2'" >&2; exit 2 ;;
 esac
 mkdir -p "$cache"
@@ -47,7 +52,7 @@ inside() {
     wait $child
 }
 
-echo "vm: making the disk of Debian $suite for $arch, this takes minutes"
+echo "vm: building the disk of the system ${2:-debian-12}; this takes minutes, once"
 {
     unshare --mount debootstrap --foreign --arch=$arch --variant=minbase --include="$packages,linux-image-cloud-$arch" $suite "$root" &&
         inside /debootstrap/debootstrap --second-stage
@@ -61,7 +66,12 @@ echo 'LABEL=root / ext4 defaults 0 1' >"$root/etc/fstab"
 rm -f "$root/var/lib/dbus/machine-id" "$root/etc/hostname"
 echo '127.0.0.1 localhost' >"$root/etc/hosts"
 mkdir -p "$root/var/log/journal"
-if [ $suite = trixie ]; then
+cp "$root"/boot/vmlinuz-* ./kernel
+cp "$root"/boot/initrd.img-* ./initrd
+if [ "${2:-}" = minimal ]; then
+    install_minimal_init "$root"
+    write_minimal_initrd "$root" "$work/initrd" >./initrd
+elif [ $suite = trixie ]; then
     # Turns the testbed's address on the kernel command line into a connection, with the search domain of a home network.
     # NetworkManager would not manage an interface that the initrd has configured.
     install -D -m 0644 /dev/stdin "$root/etc/systemd/system/NetworkManager.service.d/address.conf" <<'UNIT'
@@ -80,8 +90,6 @@ else
 fi
 # Nothing of NFS runs or listens until a check starts it.
 [[ $packages != *nfs* ]] || systemctl --root="$root" --quiet disable nfs-server nfs-blkmap nfs-client.target rpcbind rpcbind.socket
-cp "$root"/boot/vmlinuz-* ./kernel
-cp "$root"/boot/initrd.img-* ./initrd
 
 # A box boots by itself. GRUB's two stages are put before the partition as they are: grub-install would want a loop device.
 if [[ $packages = *grub* ]]; then

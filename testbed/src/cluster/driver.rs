@@ -49,6 +49,8 @@ pub trait Driver: Send + Sync {
     fn socket(&self, host: &Host) -> Option<PathBuf>;
     /// The factor for timeouts.
     fn slowdown(&self) -> u32;
+    /// Shows a node's progress, if this driver is slow enough to keep the user waiting.
+    fn report(&self, _host: &Host, _progress: &str) {}
 
     /// The standard output of a command that must succeed.
     fn ok(

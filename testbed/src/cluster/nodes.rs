@@ -76,7 +76,10 @@ impl Nodes {
         let what = format!("the agent on {} (see {})", host.name(), host.log_path().display());
         self.wait(&what, || {
             self.driver.ok(host, &["test", "-S", AGENT_SOCKET], &[], self.scaled(TIMEOUT)).map(drop)
-        })
+        })?;
+
+        self.driver.report(host, "agent started");
+        Ok(())
     }
 
     pub fn join(&self, host: &Host) -> Result<(), ClusterError> {
@@ -86,7 +89,10 @@ impl Nodes {
         let line = text.lines().map(str::trim).find(|line| line.starts_with("skein join "));
         let line = line.ok_or_else(|| ClusterError::Seen(format!("no join command in {text:?}")))?;
         let argv: Vec<&str> = line.split_whitespace().collect();
-        self.driver.ok(host, &argv, &[], self.scaled(TIMEOUT)).map(drop)
+        self.driver.ok(host, &argv, &[], self.scaled(TIMEOUT))?;
+
+        self.driver.report(host, "joined");
+        Ok(())
     }
 
     pub fn wait_ready(&self, host: &Host) -> Result<(), ClusterError> {
@@ -96,7 +102,10 @@ impl Nodes {
             let mut all = conditions.as_array().into_iter().flatten();
             let is_ready = all.any(|c| c["type"] == "Ready" && c["status"] == "True");
             if is_ready { Ok(()) } else { Err(ClusterError::Seen(conditions.to_string())) }
-        })
+        })?;
+
+        self.driver.report(host, "Ready");
+        Ok(())
     }
 
     /// Retries until `attempt` succeeds. A timeout reports its last error.

@@ -1,85 +1,53 @@
-//! The QEMU driver: each node is a Debian virtual machine with systemd, on a tap port of the switch, and is
-//! controlled over ssh. Killing QEMU is a power cut: the guest's page cache is lost.
+//! The QEMU driver: each node is a Debian virtual machine on a tap port of the switch, and is controlled over
+//! ssh. Killing QEMU is a power cut: the guest's page cache is lost.
+
+mod child;
+mod prerequisites;
+mod supervisor;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, mpsc};
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::driver::{self, AGENT_SOCKET, Driver, TIMEOUT, lock};
 use super::error::{ClusterError, at, doing};
-use super::{System, forward};
+use super::{Machines, System, forward};
 use crate::bed::{Bed, OUTSIDE};
 use crate::host::Host;
 use crate::process::{self, Output};
-use crate::{clock, namespace, sys};
+use crate::{clock, namespace, slowdown, sys};
+use child::OwnedChild;
+use supervisor::Supervisor;
 
-const IMAGE_SCRIPT: &str = include_str!("../../vm/image.sh");
-const UNIT: &str = include_str!("../../../packaging/skein.service");
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
-const KVM_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub struct Qemu {
     bed: Arc<Bed>,
     /// Holds the systems' base disks.
     cache: PathBuf,
-    /// Never empty.
-    systems: Vec<System>,
+    config: Machines,
     has_kvm: bool,
     /// The agents' proxy variables.
     proxy: Vec<String>,
     /// skein is not installed.
     is_bare: bool,
+    /// Progress messages count from here.
+    created: Instant,
     machines: Mutex<BTreeMap<String, Machine>>,
 }
 
 /// Dropping it cuts the power.
 struct Machine {
-    qemu: Owned,
+    qemu: OwnedChild,
     /// The shared ssh connection, which also forwards the agent's socket.
-    ssh: Option<Owned>,
-}
-
-/// A child that is killed when this is dropped, or when this process dies.
-struct Owned {
-    child: Child,
-    /// The parent-death signal follows the thread that forked, which waits until this is dropped.
-    _parent: mpsc::Sender<()>,
-}
-
-impl Owned {
-    fn command(program: &str) -> Command {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", program]).stdin(Stdio::null()).stdout(Stdio::null());
-        sys::fork_and_new_session(&mut command);
-        command
-    }
-
-    fn spawn(mut command: Command) -> Result<Owned, ClusterError> {
-        let failed = doing("start a process for a virtual machine");
-        let ((parent, dropped), (report, spawned)) = (mpsc::channel(), mpsc::channel());
-        let stay = move || {
-            let _ = report.send(command.spawn());
-            let _ = dropped.recv();
-        };
-        clock::thread("testbed-parent", stay).map_err(&failed)?;
-        let child = spawned.recv().map_err(std::io::Error::other).and_then(|child| child).map_err(failed)?;
-        Ok(Owned { child, _parent: parent })
-    }
-}
-
-impl Drop for Owned {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+    ssh: Option<OwnedChild>,
 }
 
 impl Qemu {
@@ -87,70 +55,77 @@ impl Qemu {
     pub fn new(
         bed: Arc<Bed>,
         cache: &Path,
-        systems: &[System],
+        config: Machines,
         proxy: Vec<String>,
         is_bare: bool,
     ) -> Result<Qemu, ClusterError> {
-        let systems = if systems.is_empty() { vec![System::default()] } else { systems.to_vec() };
-        let emulators = systems.iter().map(|system| system.emulator());
-        for (program, package) in emulators.chain([("qemu-img", "qemu-utils"), ("ssh", "openssh-client")]) {
-            let found = Command::new(program).arg("-h").output();
-            found.map_err(|source| ClusterError::Missing { program, package, source })?;
-        }
-        let script = bed.directory().join("image.sh");
-        fs::write(&script, IMAGE_SCRIPT).map_err(at(&script))?;
-        for system in &systems {
-            let mut build = Command::new("bash");
-            build.arg(&script).arg(system.directory(cache)).arg(system.name());
-            let built = process::run(build, "image.sh".to_owned(), &[], TIMEOUT * 60).map_err(at(&script))?;
-            built
-                .ok()
-                .map_err(|failed| ClusterError::Command { node: "the nodes' disk".to_owned(), failed })?;
-        }
+        let systems = config.systems();
+        prerequisites::check_programs(systems)?;
+        prerequisites::build_disks(systems, cache, bed.directory())?;
         let cache = cache.canonicalize().map_err(at(cache))?;
-        let has_kvm = systems
-            .iter()
-            .find(|system| !system.is_arm())
-            .is_some_and(|system| boots_with_kvm(*system, &cache));
-        Ok(Qemu { bed, has_kvm, cache, systems, proxy, is_bare, machines: Mutex::default() })
+
+        let native = systems.iter().find(|system| !system.is_arm());
+        let has_kvm = native.is_some_and(|system| prerequisites::boots_with_kvm(*system, &cache));
+        if has_kvm {
+            print_progress("Accelerator: KVM.");
+        } else if systems.contains(&System::Minimal) || is_bare {
+            print_progress("Accelerator: none. KVM is not usable, so the machines are emulated.");
+        } else {
+            print_progress(
+                "Accelerator: none. KVM is not usable, so the machines are emulated and take minutes to start.\n\
+                 With --system minimal, they take seconds.",
+            );
+        }
+
+        let created = clock::now();
+        Ok(Qemu { bed, cache, config, has_kvm, proxy, is_bare, created, machines: Mutex::default() })
     }
 
     fn system(&self, host: &Host) -> System {
-        let index = self.bed.hosts().iter().position(|other| other.name() == host.name()).unwrap_or(0);
-        self.systems[index.min(self.systems.len() - 1)]
+        let index = self.bed.hosts().iter().position(|other| other.name() == host.name());
+        self.config.system_of(index.unwrap_or(0))
     }
 
-    fn launch(&self, host: &Host) -> Result<Owned, ClusterError> {
-        let (port, switch) = (host.port(), self.bed.switch());
+    fn supervisor(&self, host: &Host) -> Supervisor {
+        Supervisor::of(self.system(host))
+    }
+
+    /// Starts QEMU. The guest sees the file `payload` as the read-only disk /dev/vdb.
+    fn launch(&self, host: &Host, payload: Option<&Path>) -> Result<OwnedChild, ClusterError> {
+        let port = host.port();
+        let switch = self.bed.switch();
         switch.unplug(&port);
         let tap = format!("tuntap add {port} mode tap\nlink set {port} master br0\nlink set {port} up\n");
         namespace::ip(switch.namespace(), &tap)?;
-        let (name, address, system) = (host.name(), host.address(), self.system(host));
-        let kernel_line = format!(
-            "root=LABEL=root rw net.ifnames=0 systemd.hostname={name} \
-             ip={address}::{OUTSIDE}:255.255.255.0::eth0:off:{OUTSIDE} systemd.wants=systemd-network-generator.service"
-        );
-        let mut qemu = Owned::command(system.emulator().0);
-        qemu.current_dir(host.directory()).args(system.machine(&self.cache, &kernel_line));
-        qemu.args([
-            "-accel",
-            if self.has_kvm && !system.is_arm() { "kvm" } else { "tcg,thread=multi,tb-size=64" },
-        ]);
-        qemu.args(["-drive", "file=disk,format=qcow2,if=virtio,id=disk", "-device", "virtio-rng-pci"]);
+
+        let system = self.system(host);
+        let parameters = system.boot_parameters(host.name(), host.address());
+        let is_accelerated = self.has_kvm && !system.is_arm();
+        let mut qemu = OwnedChild::command(system.emulator().0);
+        qemu.current_dir(host.directory());
+        qemu.args(system.machine(&self.cache, self.config.size, &parameters));
+        qemu.args(["-accel", if is_accelerated { "kvm" } else { "tcg,thread=multi,tb-size=256" }]);
+        qemu.args(["-device", "virtio-rng-pci", "-qmp", "unix:qmp.sock,server=on,wait=off"]);
+
+        qemu.args(["-drive", "file=disk,format=qcow2,if=virtio,id=disk"]);
+        if let Some(payload) = payload {
+            let file = payload.display().to_string().replace(',', ",,");
+            qemu.args(["-drive", &format!("file={file},format=raw,if=virtio,readonly=on")]);
+        }
+
+        let mac = driver::hardware_address(host);
         qemu.args(["-netdev", &format!("tap,id=net,ifname={port},script=no,downscript=no")]);
-        qemu.args([
-            "-device",
-            &format!("virtio-net-pci,romfile=,netdev=net,mac={}", driver::hardware_address(host)),
-        ]);
-        qemu.args(["-qmp", "unix:qmp.sock,server=on,wait=off"]);
+        qemu.args(["-device", &format!("virtio-net-pci,romfile=,netdev=net,mac={mac}")]);
+
         for log in ["console", "agent"] {
             qemu.args(["-chardev", &format!("file,id={log},path={log}.log,append=on")]);
             qemu.args(["-serial", &format!("chardev:{log}")]);
         }
         let log = host.directory().join("qemu.log");
         qemu.stderr(fs::File::create(&log).map_err(at(&log))?);
+
         sys::join_network(&mut qemu, switch.namespace().try_clone().map_err(doing("enter the switch"))?);
-        Owned::spawn(qemu)
+        OwnedChild::spawn(qemu).map_err(doing("start QEMU"))
     }
 
     /// Waits for sshd and opens the shared connection.
@@ -158,38 +133,72 @@ impl Qemu {
         for socket in ["ssh.sock", "agent.sock"] {
             let _ = fs::remove_file(host.directory().join(socket));
         }
-        let answers = || self.ok(host, &["true"], &[], TIMEOUT).is_ok();
-        let booted = clock::poll(BOOT_TIMEOUT, Duration::from_secs(1), || {
-            if self.is_on(host) { answers().then_some(true) } else { Some(false) }
+
+        // A key exchange takes an emulated machine a second, so the shared connection itself is what is retried.
+        // ssh creates the forwarded socket once it has logged in.
+        let forwarded = host.directory().join("agent.sock");
+        let mut ssh = self.start_ssh(host)?;
+        let outcome = clock::poll(BOOT_TIMEOUT, Duration::from_millis(100), || {
+            if !self.is_on(host) {
+                return Some(Err(self.boot_failure(host)));
+            }
+            if ssh.is_running() {
+                return forwarded.exists().then_some(Ok(()));
+            }
+            match self.start_ssh(host) {
+                Ok(next) => ssh = next,
+                Err(error) => return Some(Err(error)),
+            }
+            None
         });
-        if booted != Some(true) {
-            let logs = host.directory().display().to_string();
-            return Err(ClusterError::Seen(format!("{} did not boot: see the logs in {logs}", host.name())));
-        }
-        let mut ssh = Owned::command("ssh");
-        ssh.args(["-M", "-N", "-L", &format!("./agent.sock:{AGENT_SOCKET}")]).args(self.ssh_arguments(host));
-        ssh.current_dir(host.directory()).stderr(Stdio::null());
-        self.bed.outside().enter(&mut ssh).map_err(doing("enter the outside namespace"))?;
-        let ssh = Owned::spawn(ssh)?;
+        outcome.unwrap_or_else(|| Err(self.boot_failure(host)))?;
+
         if let Some(machine) = lock(&self.machines).get_mut(host.name()) {
             machine.ssh = Some(ssh);
         }
         Ok(())
     }
 
-    /// The agent logs to the second serial port, so that its log survives a power cut.
-    fn install(&self, host: &Host) -> Result<(), ClusterError> {
-        let path = self.bed.skein().ok_or(ClusterError::NoSkein)?;
-        let binary = fs::read(path).map_err(at(path))?;
-        self.ok(host, &["install", "/dev/stdin", "/usr/local/bin/skein"], &binary, BOOT_TIMEOUT)?;
-        let unit = format!(
-            "{UNIT}[Service]\nStandardOutput=file:/dev/ttyS1\nEnvironment={}\n",
-            self.proxy.join(" ")
+    fn start_ssh(&self, host: &Host) -> Result<OwnedChild, ClusterError> {
+        let mut ssh = OwnedChild::command("ssh");
+        ssh.args(["-M", "-N", "-L", &format!("./agent.sock:{AGENT_SOCKET}")]);
+        ssh.args(self.ssh_arguments(host));
+        ssh.current_dir(host.directory()).stderr(Stdio::null());
+
+        self.bed.outside().enter(&mut ssh).map_err(doing("enter the outside namespace"))?;
+        OwnedChild::spawn(ssh).map_err(doing("start ssh"))
+    }
+
+    fn boot_failure(&self, host: &Host) -> ClusterError {
+        let logs = host.directory();
+        ClusterError::Seen(format!("{} did not boot: see the logs in {}", host.name(), logs.display()))
+    }
+
+    fn set_name_server(&self, host: &Host) -> Result<(), ClusterError> {
+        // A link belongs to systemd-resolved, which gets the same server from NetworkManager.
+        let script = "[ -L /etc/resolv.conf ] || cat >/etc/resolv.conf";
+        self.run_script(host, script, &format!("nameserver {OUTSIDE}\n"))
+    }
+
+    /// Installs the binary that is attached as the second disk, which is much faster than a copy through ssh.
+    fn install(&self, host: &Host, binary: &Path) -> Result<(), ClusterError> {
+        let size = fs::metadata(binary).map_err(at(binary))?.len();
+        // The disk is padded to a whole sector.
+        let copy = format!(
+            "cd /usr/local/bin && dd if=/dev/vdb of=skein bs=4M iflag=direct status=none \
+             && truncate -s {size} skein && chmod +x skein"
         );
-        let hosts = self.bed.hosts().iter().map(|host| format!("{} {}\n", host.address(), host.name()));
-        let script = "cat >/etc/systemd/system/skein.service && printf %s \"$0\" >>/etc/hosts && systemctl enable -q skein && sync";
-        self.ok(host, &["sh", "-c", script, &hosts.collect::<String>()], unit.as_bytes(), BOOT_TIMEOUT)
-            .map(drop)
+        self.run_script(host, &copy, "")?;
+
+        let names = self.bed.hosts().iter().map(|host| format!("{} {}\n", host.address(), host.name()));
+        self.run_script(host, "cat >>/etc/hosts", &names.collect::<String>())?;
+
+        let supervisor = self.supervisor(host);
+        self.run_script(host, &supervisor.enable_script(), &supervisor.service(&self.proxy))
+    }
+
+    fn run_script(&self, host: &Host, script: &str, stdin: &str) -> Result<(), ClusterError> {
+        self.ok(host, &["sh", "-c", script], stdin.as_bytes(), BOOT_TIMEOUT).map(drop)
     }
 
     /// For an ssh that runs in the node's directory and in the outside namespace.
@@ -214,20 +223,25 @@ impl Driver for Qemu {
                 create.arg(self.system(host).directory(&self.cache).join("disk")).arg(host.disk_path())
             })?;
         }
-        let machine = Machine { qemu: self.launch(host)?, ssh: None };
+
+        let needs_skein = is_new && !self.is_bare;
+        let binary = if needs_skein { Some(self.bed.skein().ok_or(ClusterError::NoSkein)?) } else { None };
+
+        self.report(host, &format!("booting {}", self.system(host).name()));
+        let machine = Machine { qemu: self.launch(host, binary)?, ssh: None };
         lock(&self.machines).insert(host.name().to_owned(), machine);
         self.connect(host)?;
-        if is_new {
-            let resolver = format!("nameserver {OUTSIDE}\n");
-            // A link belongs to systemd-resolved, which gets the same server from NetworkManager.
-            self.ok(
-                host,
-                &["sh", "-c", "[ -L /etc/resolv.conf ] || cat >/etc/resolv.conf && sync"],
-                resolver.as_bytes(),
-                BOOT_TIMEOUT,
-            )?;
+        self.report(host, "booted");
+
+        if let Some(binary) = binary {
+            self.install(host, binary)?;
         }
-        if is_new && !self.is_bare { self.install(host) } else { Ok(()) }
+        if is_new {
+            self.set_name_server(host)?;
+            // The power may be cut at any time from now on.
+            self.run_script(host, "sync", "")?;
+        }
+        Ok(())
     }
 
     fn power_off(&self, host: &Host) -> Result<(), ClusterError> {
@@ -238,8 +252,7 @@ impl Driver for Qemu {
 
     fn is_on(&self, host: &Host) -> bool {
         let mut machines = lock(&self.machines);
-        let is_on =
-            machines.get_mut(host.name()).is_some_and(|m| matches!(m.qemu.child.try_wait(), Ok(None)));
+        let is_on = machines.get_mut(host.name()).is_some_and(|machine| machine.qemu.is_running());
         if !is_on {
             // The guest may have powered itself off.
             machines.remove(host.name());
@@ -252,16 +265,15 @@ impl Driver for Qemu {
         let machines = lock(&self.machines);
         let Some(machine) = machines.get(host.name()) else { return Ok(()) };
         let signal = if paused { Signal::SIGSTOP } else { Signal::SIGCONT };
-        let sent = kill(Pid::from_raw(machine.qemu.child.id().cast_signed()), signal);
-        sent.map_err(|errno| doing("signal QEMU")(errno.into()))
+        machine.qemu.signal(signal).map_err(doing("signal QEMU"))
     }
 
     fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        self.ok(host, &["systemctl", "start", "skein"], &[], BOOT_TIMEOUT).map(drop)
+        self.ok(host, self.supervisor(host).start_command(), &[], BOOT_TIMEOUT).map(drop)
     }
 
     fn stop_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        self.ok(host, &["systemctl", "stop", "skein"], &[], BOOT_TIMEOUT).map(drop)
+        self.ok(host, self.supervisor(host).stop_command(), &[], BOOT_TIMEOUT).map(drop)
     }
 
     /// Limits the disk to one write per `delay`. QEMU counts whole operations per second, so a longer delay
@@ -279,7 +291,7 @@ impl Driver for Qemu {
                 lines.filter(|line| line.starts_with("{\"return") || line.starts_with("{\"error"));
             match answers.nth(1).unwrap_or_else(|| "no answer".to_owned()) {
                 answer if answer.starts_with("{\"return") => Ok(()),
-                answer => Err(std::io::Error::other(answer)),
+                answer => Err(io::Error::other(answer)),
             }
         };
         exchange().map_err(doing("throttle a disk"))
@@ -293,6 +305,8 @@ impl Driver for Qemu {
         timeout: Duration,
     ) -> Result<Output, ClusterError> {
         let failed = doing("run ssh");
+        let timeout = slowdown::stretch(timeout);
+
         // Killing ssh does not end the command in the guest.
         let seconds = (timeout.as_secs() + 1).to_string();
         let mut ssh = Command::new("ssh");
@@ -316,6 +330,11 @@ impl Driver for Qemu {
     fn slowdown(&self) -> u32 {
         if self.has_kvm { 2 } else { 10 }
     }
+
+    fn report(&self, host: &Host, progress: &str) {
+        let seconds = self.created.elapsed().as_secs();
+        print_progress(&format!("{seconds:>4} s  {}: {progress}", host.name()));
+    }
 }
 
 impl Drop for Qemu {
@@ -327,14 +346,9 @@ impl Drop for Qemu {
     }
 }
 
-/// Nested virtualization often offers /dev/kvm but cannot run a guest. This boots one as far as its first
-/// process, whose exit makes the kernel panic and QEMU quit.
-fn boots_with_kvm(system: System, cache: &Path) -> bool {
-    let mut qemu = Command::new(system.emulator().0);
-    qemu.args(["-accel", "kvm", "-no-reboot", "-serial", "stdio"]);
-    qemu.args(system.machine(cache, "quiet panic=-1 rdinit=/bin/true"));
-    let output = process::run(qemu, "qemu".to_owned(), &[], KVM_TIMEOUT);
-    output.is_ok_and(|output| output.success() && output.stdout.contains("kill init! exitcode=0x00000000"))
+/// Nobody may be reading any more, which is no error.
+fn print_progress(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
 }
 
 /// One line for the remote shell.

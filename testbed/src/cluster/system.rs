@@ -1,22 +1,90 @@
-//! The operating systems of virtual machines. `testbed/vm/image.sh` builds their disks.
+//! The operating systems and sizes of virtual machines. `testbed/vm/image.sh` builds their disks.
 
 use std::ffi::OsString;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
+use super::DriverKind;
+use crate::bed::OUTSIDE;
+
+/// The settings of the QEMU driver.
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
+pub struct Machines {
+    /// With --driver qemu: the nodes' systems, in order and separated by commas; the last applies to all further
+    /// nodes [default: debian-12].
+    #[arg(long = "system", value_name = "SYSTEM", value_enum, value_delimiter = ',')]
+    systems: Vec<System>,
+    #[command(flatten)]
+    pub size: MachineSize,
+}
+
+/// The hardware of every virtual machine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
+pub struct MachineSize {
+    /// With --driver qemu: CPUs per node [default: 1].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
+    cpus: Option<u8>,
+    /// With --driver qemu: memory per node, in MiB [default: 1024].
+    #[arg(long = "memory", value_name = "MIB", value_parser = clap::value_parser!(u32).range(256..=1_048_576))]
+    memory_mib: Option<u32>,
+}
+
+/// Settings of virtual machines that cannot take effect.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidMachines {
+    #[error("--{0} needs --driver qemu")]
+    NeedsQemu(&'static str),
+    #[error("an arm64 machine needs --bare, and then the package of 'make package ARCH=arm64'")]
+    NeedsBare,
+}
+
+impl Machines {
+    pub fn validate(&self, driver: DriverKind, is_bare: bool) -> Result<(), InvalidMachines> {
+        let flags = [
+            ("bare", is_bare),
+            ("system", !self.systems.is_empty()),
+            ("cpus", self.size.cpus.is_some()),
+            ("memory", self.size.memory_mib.is_some()),
+        ];
+        for (flag, is_set) in flags {
+            if is_set && driver != DriverKind::Qemu {
+                return Err(InvalidMachines::NeedsQemu(flag));
+            }
+        }
+
+        if !is_bare && self.systems.iter().any(|system| system.is_arm()) {
+            return Err(InvalidMachines::NeedsBare);
+        }
+        Ok(())
+    }
+
+    /// The systems in use. There is at least one.
+    pub fn systems(&self) -> &[System] {
+        if self.systems.is_empty() { &[System::Debian12] } else { &self.systems }
+    }
+
+    /// The system of the node with this index.
+    pub fn system_of(&self, node: usize) -> System {
+        let systems = self.systems();
+        systems[node.min(systems.len() - 1)]
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 pub enum System {
     /// With systemd-networkd.
-    #[default]
     #[value(name = "debian-12")]
     Debian12,
-    /// With NetworkManager and systemd-resolved.
+    /// With NetworkManager, systemd-resolved and AppArmor.
     #[value(name = "debian-13")]
     Debian13,
     /// Always emulated; needs --bare.
     #[value(name = "debian-12-arm64")]
     Debian12Arm64,
+    /// Debian 12's kernel without systemd. Starts in seconds, also without KVM.
+    Minimal,
 }
 
 impl System {
@@ -30,7 +98,7 @@ impl System {
 
     /// Holds the base disk, its kernel and initrd, and root's ssh key.
     pub fn directory(self, cache: &Path) -> PathBuf {
-        if self == System::default() { cache.into() } else { cache.join(self.name()) }
+        if self == System::Debian12 { cache.into() } else { cache.join(self.name()) }
     }
 
     /// QEMU's program and its package.
@@ -42,21 +110,39 @@ impl System {
         }
     }
 
+    /// The kernel parameters of a node.
+    pub fn boot_parameters(self, name: &str, address: Ipv4Addr) -> String {
+        if self == System::Minimal {
+            // Boot messages, self-tests and the defenses against speculative execution are slow to emulate.
+            let shortcuts = "quiet cryptomgr.notests mitigations=off no_timer_check tsc=reliable";
+            return format!("{shortcuts} ip={address}::{OUTSIDE}:255.255.255.0:{name}:eth0:off");
+        }
+
+        format!(
+            "root=LABEL=root rw net.ifnames=0 systemd.hostname={name} \
+             ip={address}::{OUTSIDE}:255.255.255.0::eth0:off:{OUTSIDE} systemd.wants=systemd-network-generator.service"
+        )
+    }
+
     /// QEMU's arguments for a machine that boots with these kernel parameters.
-    pub fn machine(self, cache: &Path, parameters: &str) -> Vec<OsString> {
+    pub fn machine(self, cache: &Path, size: MachineSize, parameters: &str) -> Vec<OsString> {
         // A Raspberry Pi 4's CPU. `max` has pointer authentication, which is very slow to emulate.
-        let (cpu, console) =
-            if self.is_arm() { ("cortex-a72 -machine virt", "ttyAMA0") } else { ("max", "ttyS0") };
-        let fixed = format!("-cpu {cpu} -m 1024 -nodefaults -display none");
-        let (image, line) = (self.directory(cache), format!("console={console} {parameters}"));
+        let model = if self.is_arm() { "cortex-a72 -machine virt" } else { "max" };
+        let cpus = size.cpus.unwrap_or(1);
+        let memory_mib = size.memory_mib.unwrap_or(1024);
+        let hardware = format!("-cpu {model} -smp {cpus} -m {memory_mib} -nodefaults -display none");
+
+        let console = if self.is_arm() { "ttyAMA0" } else { "ttyS0" };
+        let directory = self.directory(cache);
         let boot = [
             "-kernel".into(),
-            image.join("kernel").into(),
+            directory.join("kernel").into(),
             "-initrd".into(),
-            image.join("initrd").into(),
+            directory.join("initrd").into(),
             "-append".into(),
-            line.into(),
+            format!("console={console} {parameters}").into(),
         ];
-        fixed.split(' ').map(OsString::from).chain(boot).collect()
+
+        hardware.split(' ').map(OsString::from).chain(boot).collect()
     }
 }

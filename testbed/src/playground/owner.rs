@@ -40,7 +40,8 @@ pub fn serve(launch: &str) -> io::Result<()> {
     let (stop, stopped) = mpsc::channel();
     let started = Owner::start(launch, stop);
     protocol::send(io::stdout(), &started.as_ref().map(drop).map_err(ToString::to_string))?;
-    let (owner, control) = started?;
+    // `up` prints the error that was just sent.
+    let Ok((owner, control)) = started else { return Ok(()) };
     confirmed.recv().map_err(io::Error::other)?;
     let log = File::create(owner.cluster.directory().join("testbed.log"))?;
     nix::unistd::dup2_stderr(&log)?;

@@ -1,0 +1,63 @@
+//! What virtual machines need on this machine: programs, base disks, and KVM if it works.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::cluster::error::{ClusterError, at};
+use crate::cluster::{MachineSize, System};
+use crate::process;
+
+/// `image.sh` builds the disks, and reads the other scripts from its own directory.
+const SCRIPTS: [(&str, &str); 2] = [
+    ("image.sh", include_str!("../../../vm/image.sh")),
+    ("minimal.sh", include_str!("../../../vm/minimal.sh")),
+];
+const KVM_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub fn check_programs(systems: &[System]) -> Result<(), ClusterError> {
+    let emulators = systems.iter().map(|system| system.emulator());
+    let tools = [("qemu-img", "qemu-utils"), ("ssh", "openssh-client")];
+
+    for (program, package) in emulators.chain(tools) {
+        let found = Command::new(program).arg("-h").output();
+        found.map_err(|source| ClusterError::Missing { program, package, source })?;
+    }
+    Ok(())
+}
+
+/// Builds the base disks that are missing or outdated. That takes minutes, so the script writes to standard error.
+pub fn build_disks(systems: &[System], cache: &Path, scratch: &Path) -> Result<(), ClusterError> {
+    for (name, text) in SCRIPTS {
+        let path = scratch.join(name);
+        fs::write(&path, text).map_err(at(&path))?;
+    }
+
+    let script = scratch.join("image.sh");
+    for system in systems {
+        let mut build = Command::new("bash");
+        build.arg(&script).arg(system.directory(cache)).arg(system.name());
+        build.stdin(Stdio::null()).stdout(io::stderr());
+
+        if !build.status().map_err(at(&script))?.success() {
+            let name = system.name();
+            return Err(ClusterError::Seen(format!(
+                "cannot build the disk of {name}: see the messages above"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Nested virtualization often offers /dev/kvm but cannot run a guest. This boots one as far as its first
+/// process, whose exit makes the kernel panic and QEMU quit.
+pub fn boots_with_kvm(system: System, cache: &Path) -> bool {
+    let mut qemu = Command::new(system.emulator().0);
+    qemu.args(["-accel", "kvm", "-no-reboot", "-serial", "stdio"]);
+    qemu.args(system.machine(cache, MachineSize::default(), "quiet panic=-1 rdinit=/bin/true"));
+
+    let output = process::run(qemu, "qemu".to_owned(), &[], KVM_TIMEOUT);
+    output.is_ok_and(|output| output.success() && output.stdout.contains("kill init! exitcode=0x00000000"))
+}

@@ -3,9 +3,9 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint fmt bench bench-store release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm clients parity console-test
+.PHONY: help demo check test lint fmt bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm clients parity console-test
 
-# Handed to demo, chaos, bench and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
+# Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
 # Handed to sim. (SECONDS itself is bash's.)
 SEEDS ?= 100
@@ -27,26 +27,39 @@ ARCH ?=
 export ARCH
 # Handed to leaks.
 PODS ?= 200
-ENV := . .cache/env
-# Measures what `make release` makes.
-define BENCH
-@scripts/release.sh
-@scripts/build.sh --release --bins -p testbed
-@$(ENV); SKEIN_BIN=$$PWD/target/dist/skein exec $${CARGO_TARGET_DIR:-target}/release/testbed bench
+# The build that bench and bench-store measure: dist is what `make release` ships, perf what `make perf` builds.
+PROFILE ?= dist
+
+ENV := . scripts/env.sh
+BUILT := $${CARGO_TARGET_DIR:-target}
+# The set-up of targets that start clusters also checks, before anything is compiled, that this machine can run them.
+SETUP_CLUSTER := scripts/setup.sh --preflight "$${SKEIN_CACHE:-.cache}"
+SETUP_TESTS := scripts/setup.sh --preflight "$(BUILT)/tmp" test
+PERF_TESTBED := SKEIN_BIN=$${SKEIN_BIN:-$(BUILT)/perf/skein} exec $(BUILT)/perf/testbed
+define BENCH_dist
+@scripts/release.sh skein testbed
+@$(ENV); SKEIN_BIN=$$PWD/target/dist/skein exec target/dist/skein-testbed bench
 endef
-SIM = cargo test --locked --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
+define BENCH_perf
+@scripts/perf.sh
+@$(ENV); unset SKEIN_BIN; $(PERF_TESTBED) bench
+endef
+BENCH = $(or $(BENCH_$(PROFILE)),$(error PROFILE must be dist or perf, not '$(PROFILE)'))
+SIM = scripts/cargo.sh test --locked --profile $(SIM_PROFILE) -p raft-store --test sim -- --ignored --nocapture
 SIM_PROFILE := sim
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | while IFS=$$'\t' read -r target text; do printf '  make %-12s %s\n' "$$target" "$$text"; done
 
-demo: ## Run nginx and Redis on a local three-node cluster, and kill a node (needs root; ARGS=--once exits when done)
-	@scripts/setup.sh demo
-	@scripts/build.sh --workspace --bins
-	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/debug/testbed demo $(ARGS)
+demo: ## Run nginx and Redis on a local three-node cluster, and kill a node (needs root; ARGS=--once exits when done; SKEIN_BIN=FILE runs that binary and compiles nothing)
+	@exec scripts/demo.sh $(ARGS)
+
+check: ## Run the format check, clippy, the unit tests and the simulator (needs no root and installs nothing; ARGS are passed to nextest)
+	@scripts/setup.sh --no-install check
+	@scripts/check.sh $(ARGS)
 
 test: ## Run all tests (needs root; ARGS are passed to nextest)
-	@scripts/setup.sh test
+	@$(SETUP_TESTS)
 	@scripts/test.sh $(ARGS)
 
 lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc, TypeScript, Python and shell scripts
@@ -55,80 +68,86 @@ lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc,
 
 fmt: ## Format the source code
 	@scripts/setup.sh
-	@$(ENV); cargo fmt --all
+	@scripts/cargo.sh fmt --all
 
-bench: ## Measure start, scale and failover times of the release binary (needs root; ARGS=api compares the API with kube-apiserver, ARGS=compose Compose with Docker, ARGS=volumes moves with rsync)
-	@scripts/setup.sh $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter volumes,$(ARGS)),bench-volumes)
+bench: ## Measure start, scale and failover times of the release binary (needs root; PROFILE=perf measures the profiling build; ARGS=api compares the API with kube-apiserver, ARGS=compose Compose with Docker, ARGS=volumes moves with rsync)
+	@$(SETUP_CLUSTER) $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter volumes,$(ARGS)),bench-volumes)
 	$(BENCH) $(ARGS)
 
 bench-store: ## Benchmark the store against Debian's etcd with the same disk, syncs and TLS (needs root; ARGS: writes reads local memory kills restart observers ours, and client counts; SKEIN_OTHER=PATH compares with another skein build instead)
-	@scripts/setup.sh bench
+	@$(SETUP_CLUSTER) bench
 	$(BENCH) store $(ARGS)
 
 sim: ## Run the deterministic cluster simulator: SEEDS=100 FROM=1000 SECONDS_EACH=60 (simulated seconds)
-	@scripts/setup.sh test
-	@$(ENV); SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_SECONDS=$(SECONDS_EACH) $(SIM) as_many_seeds
+	@scripts/setup.sh
+	@SKEIN_SIM_SEEDS=$(SEEDS) SKEIN_SIM_FROM=$(FROM) SKEIN_SIM_SECONDS=$(SECONDS_EACH) $(SIM) as_many_seeds
 
 sim-long: ## Run the simulator with new seeds until one fails or the time is up: HOURS=1
-	@scripts/setup.sh test
-	@$(ENV); SKEIN_SIM_HOURS=$(HOURS) $(SIM) for_hours
+	@scripts/setup.sh
+	@SKEIN_SIM_HOURS=$(HOURS) $(SIM) for_hours
 
 sim-speed: SIM_PROFILE := sim-speed
 sim-speed: ## Measure the simulator's speed relative to real time
-	@scripts/setup.sh test
-	@$(ENV); $(SIM) how_fast_it_is
+	@scripts/setup.sh
+	@$(SIM) how_fast_it_is
 
 sim-planted: ## Check that the simulator finds every deliberately injected bug
-	@scripts/setup.sh test
-	@$(ENV); cargo test --locked --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
+	@scripts/setup.sh
+	@scripts/cargo.sh test --locked --workspace --features raft-store/planted-bugs --test sim -- --nocapture --test-threads=2 planted
 
 chaos: ## Check workloads, images, fencing and networks under random faults and maintenance: MINUTES=5 NODES=3 SEED=… (needs root; ARGS='-f SCENARIO')
-	@scripts/setup.sh demo
-	@scripts/build.sh --release --bins -p cli -p testbed
-	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/release/testbed chaos --minutes $(MINUTES) $(if $(NODES),--nodes $(NODES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	@$(SETUP_CLUSTER) demo
+	@scripts/perf.sh
+	@$(ENV); $(PERF_TESTBED) chaos --minutes $(MINUTES) $(if $(NODES),--nodes $(NODES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 chaos-store: ## Check the store's consistency while real agents are killed, paused and partitioned: SECONDS=60 HOSTS=3 VOTERS=… SEED=… (needs root)
-	@scripts/setup.sh demo
-	@scripts/build.sh --release --bins -p cli -p testbed
-	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/release/testbed chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
+	@$(SETUP_CLUSTER) demo
+	@scripts/perf.sh
+	@$(ENV); $(PERF_TESTBED) chaos-store --seconds $(SECONDS) --hosts $(HOSTS) $(if $(VOTERS),--voters $(VOTERS)) $(if $(SEED),--seed $(SEED))
 
 fuzz: ## Fuzz every decoder on two cores: SECONDS=60 (in total) TARGET=… SEED=…
-	@scripts/setup.sh test
-	@$(ENV); SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) cargo test --locked --release -p testbed --test fuzz -- --ignored --nocapture as_long_as_wanted
+	@scripts/setup.sh
+	@SKEIN_FUZZ_SECONDS=$(SECONDS) SKEIN_FUZZ_TARGET=$(TARGET) SKEIN_FUZZ_SEED=$(SEED) scripts/cargo.sh test --locked --release -p testbed --test fuzz -- --ignored --nocapture as_long_as_wanted
 
 fuzz-guided: ## Fuzz the hand-written parsers with cargo-fuzz: SECONDS=60 (each) TARGET=…
 	@scripts/setup.sh fuzz
 	@scripts/fuzz-guided.sh $(SECONDS) $(TARGET)
 
 leaks: ## Create and delete pods, with and without an agent, and check for leaked resources: PODS=200 (needs root)
-	@scripts/setup.sh test
+	@$(SETUP_TESTS)
 	@SKEIN_TEST_PODS=$(PODS) scripts/test.sh -E 'test(many_pods)' --success-output immediate
 
 vm: ## Test packaging, shutdown, power loss and memory exhaustion in three QEMU VMs (needs root; ARGS: upgrade upgrade-data takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs debian13 arm64)
-	@scripts/setup.sh vm package
+	@$(SETUP_CLUSTER) vm package
 	@ARCH= scripts/package.sh
 	$(if $(filter arm64,$(or $(ARGS),arm64)),@scripts/setup.sh vm-arm64 arm64 && ARCH=arm64 SKEIN_BIN= scripts/package.sh)
-	@testbed/vm/checks.sh $(ARGS)
+	@$(ENV); testbed/vm/checks.sh $(ARGS)
 
-box: package ## Build the package and a libvirt box for `vagrant up` (needs root)
-	@scripts/setup.sh vm
+box: ## Build the package and a libvirt box for `vagrant up` (needs root)
+	@[ "$$EUID" = 0 ] || { echo "box: building the disk needs root: run 'sudo make box'" >&2; exit 1; }
+	@scripts/setup.sh vm package $(ARCH)
+	@scripts/package.sh
 	@testbed/vm/box.sh
 
 clients: ## Test kubectl, Python's kubernetes and kr8s, Rust's kube, and Docker's clients against a cluster (needs root and micromamba; ARGS: commands from its result table)
-	@scripts/setup.sh clients
+	@$(SETUP_CLUSTER) clients
 	@scripts/build.sh --workspace --bins
-	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/debug/testbed lend .cache/clients/python/bin/python -B testbed/clients $(ARGS)
+	@$(ENV); exec $(BUILT)/debug/testbed lend .cache/clients/python/bin/python -B testbed/clients $(ARGS)
 	$(if $(ARGS),,@scripts/setup.sh programs && $(MAKE) test ARGS="--profile long -E 'test(/^programs::docker::/)'")
 
 parity: ## Compare the API's responses with kube-apiserver's (needs root and micromamba; ARGS: TOPIC[/CASE]..., or --shell)
-	@scripts/setup.sh parity
+	@$(SETUP_CLUSTER) parity
 	@scripts/build.sh --workspace --bins
-	@$(ENV); exec $${CARGO_TARGET_DIR:-target}/debug/testbed lend setpriv --pdeathsig KILL .cache/python/bin/python -B testbed/parity $(ARGS)
+	@$(ENV); exec $(BUILT)/debug/testbed lend setpriv --pdeathsig KILL .cache/python/bin/python -B testbed/parity $(ARGS)
 
 console-test: ## Test the web console in Chromium against a cluster (needs root; ARGS are passed to Playwright)
-	@scripts/setup.sh console
+	@$(SETUP_CLUSTER) console
 	@scripts/build.sh --workspace --bins
-	@$(ENV); exec scripts/console-test.sh $(ARGS)
+	@exec scripts/console-test.sh $(ARGS)
+
+perf: ## Build optimized binaries with symbols and frame pointers, for profiling: target/perf/skein and testbed
+	@scripts/setup.sh
+	@scripts/perf.sh
 
 release: ## Build a static, stripped binary: target/dist/skein (ARCH=arm64 cross-compiles into target/dist/arm64)
 	@scripts/setup.sh $(ARCH)

@@ -3,13 +3,14 @@
 # The browser runs in the cluster's client namespace, which has no route to any other network.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+. scripts/env.sh
 
 SKEIN_BINARIES=$(realpath "${CARGO_TARGET_DIR:-target}/debug")
 export SKEIN_BINARIES SKEIN_CLUSTER=$PWD/.cache/console/cluster
 testbed() { "$SKEIN_BINARIES/testbed" "$1" --directory "$SKEIN_CLUSTER" "${@:2}"; }
 
 testbed down >/dev/null
-trap 'testbed down >/dev/null' EXIT
+trap 'testbed down >/dev/null; return_to_builder "$checkout/console"' EXIT
 testbed up >/dev/null
 cd console
 testbed shell outside node_modules/.bin/playwright test "$@"

@@ -4,6 +4,9 @@
 # Each target runs for that long, one per core. The corpus grows in .cache/fuzz/TARGET from run to run, and a failing
 # input is saved as fuzz/corpus/TARGET/find-*, where `make test` checks it.
 set -euo pipefail
+# shellcheck source=scripts/user.sh
+. "$(dirname "$0")/user.sh"
+drop_root "$@"
 cd "$(dirname "$0")/.."
 # shellcheck disable=SC1091
 . .cache/env

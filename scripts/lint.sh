@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # What `make lint` checks, the quick things first.
 set -euo pipefail
+# shellcheck source=scripts/user.sh
+. "$(dirname "$0")/user.sh"
+drop_root "$@"
 cd "$(dirname "$0")/.."
 # shellcheck disable=SC1091
 . .cache/env
@@ -31,7 +34,7 @@ mapfile -t python < <(files '*.py' "${older_python[@]}" testbed/programs)
 step "shell"
 mapfile -t shell < <(files '*.sh' "${older_shell[@]}")
 # SC2317 takes functions that are called indirectly for unreachable code.
-shellcheck --exclude SC2317 "${shell[@]}"
+shellcheck --external-sources --exclude SC2317 "${shell[@]}"
 
 step "console"
 (cd console && npm run --silent lint)

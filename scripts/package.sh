@@ -3,14 +3,15 @@
 # skein-testbed is TESTBED_BIN, or the testbed next to SKEIN_BIN, or is built. With ARCH set to another architecture than this
 # machine's, it packs into target/dist/ARCH.
 set -euo pipefail
-binary=${SKEIN_BIN:+$(realpath -m "$SKEIN_BIN")}
-testbed=${TESTBED_BIN:+$(realpath -m "$TESTBED_BIN")}
-for sibling in ${binary:+skein-testbed testbed}; do
-    if [ -z "$testbed" ] && [ -f "${binary%/*}/$sibling" ]; then testbed=${binary%/*}/$sibling; fi
-done
+# shellcheck source=scripts/user.sh
+. "$(dirname "$0")/user.sh"
+drop_root "$@"
+. "$(dirname "$0")/prebuilt.sh"
 cd "$(dirname "$0")/.."
 . scripts/target.sh
 
+# In one call, the two binaries are linked in parallel.
+if [ -z "$binary$testbed" ]; then scripts/release.sh skein testbed; binary=$dist/skein testbed=$dist/skein-testbed; fi
 [ -n "$binary" ] || { scripts/release.sh; binary=$dist/skein; }
 version=$($emulator "$binary" --version | sed -n 's/^skein //p') || true
 [ -n "$version" ] || { echo "package: $binary is not a skein binary for $ARCH" >&2; exit 1; }

@@ -3,9 +3,10 @@
 # shellcheck shell=bash disable=SC1090,SC1091,SC2034
 
 . .cache/env
+. scripts/setup/common.sh
 export RUSTFLAGS=
-ARCH=${ARCH:-$(dpkg --print-architecture)}
-if [ "$ARCH" = "$(dpkg --print-architecture)" ]; then
+ARCH=${ARCH:-$(machine_arch)}
+if [ "$ARCH" = "$(machine_arch)" ]; then
     target=$(rustc -vV | sed -n 's/^host: //p') emulator='' dist=target/dist
     LIBSECCOMP_LIB_PATH=/usr/lib/$(gcc -print-multiarch)
     export LIBSECCOMP_LIB_PATH

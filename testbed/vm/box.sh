@@ -11,4 +11,6 @@ if [ ! skein.box -nt disk ]; then
     tar -cf box.new metadata.json box.img
     mv box.new skein.box
 fi
+# Vagrant refuses a key that belongs to another user than the one who runs it.
+if [ -n "${SUDO_UID:-}" ]; then chown "$SUDO_UID:${SUDO_GID:-}" . key key.pub skein.box; fi
 echo "box: .cache/vm/skein.box; next: vagrant up"

@@ -1,0 +1,54 @@
+#!/usr/bin/env bash
+# The part of scripts/setup.sh that runs as the user who compiles: it chooses the toolchain, installs tools into .cache, and writes
+# .cache/env. Its arguments are the purposes, and the variables `build` and `install` carry the options.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+. scripts/user.sh
+. scripts/setup/common.sh
+. scripts/setup/apt.sh
+. scripts/setup/toolchain.sh
+. scripts/setup/tools.sh
+
+# Adds a line to the environment of later commands, and applies it here.
+setting() {
+    echo "$1" >>.cache/env.new
+    eval "$1"
+}
+
+mkdir -p "$tools/bin"
+rm -f .cache/env.new
+setting "export PATH=${tools@Q}/bin:\$PATH:\${CARGO_HOME:-\$HOME/.cargo}/bin"
+if [ -n "$caller_path" ]; then setting "export PATH=\$PATH:${caller_path@Q}"; fi
+
+if [ -n "${build:-}" ]; then
+    choose_toolchain
+    # A build then fails instead of omitting the web console.
+    setting "export SKEIN_CONSOLE=required"
+fi
+
+for purpose in "$@"; do
+    case $purpose in
+        demo | test | console | bench* | vm* | clients | parity) provide_busybox ;;&
+        test | vm | clients) provide_kubectl ;;&
+        check | lint) require_linters ;;&
+        lint | console) console_tools ;;&
+        lint | parity | programs) python_environment .cache/python testbed/parity/requirements.txt ;;&
+        bench-api | parity) conda_forge apiserver "kubernetes-server=$APISERVER" "etcd=$APISERVER_ETCD" ;;&
+        bench-compose | programs) conda_forge compose "docker-compose=$COMPOSE" "docker-cli=$DOCKER_CLI" ;;&
+        test)
+            [ -n "${build:-}" ] || continue
+            cargo_tool cargo-nextest "$NEXTEST" || say "cargo-nextest could not be built: tests will run by cargo test"
+            ;;
+        # Unoptimized, these are built in half the time and are still fast enough.
+        lint) cargo_tool cargo-deny "$DENY" --no-default-features --debug || fail "cargo-deny could not be built" ;;
+        package) cargo_tool cargo-deb "$DEB" --no-default-features --debug || fail "cargo-deb could not be built" ;;
+        fuzz) cargo_tool cargo-fuzz "$FUZZ" --debug || fail "cargo-fuzz could not be built" ;;
+        amd64 | arm64) cross_toolchain "$purpose" ;;
+        clients) other_clients ;;
+        programs) third_party_programs ;;
+    esac
+done
+
+# Without a build, keep the toolchain that an earlier run chose.
+if [ -n "${build:-}" ] || [ ! -f .cache/env ]; then mv -f .cache/env.new .cache/env; else rm .cache/env.new; fi

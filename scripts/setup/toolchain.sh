@@ -18,7 +18,7 @@ choose_toolchain() {
     pinned=$(pinned_rust)
 
     if borrow_callers_toolchain || ! have rustup; then return 0; fi
-    if (cd / && rustup toolchain list) | grep "^$pinned-" >/dev/null; then return 0; fi
+    if RUSTUP_AUTO_INSTALL=0 rustup toolchain list 2>/dev/null | grep "^$pinned-" >/dev/null; then return 0; fi
 
     if [ -n "${install:-}" ]; then
         say "toolchain: fetching $pinned"
@@ -28,7 +28,7 @@ choose_toolchain() {
         fi
     fi
 
-    name=$(cd / && rustup default 2>/dev/null | cut -d' ' -f1) || true
+    name=$(cd / && RUSTUP_AUTO_INSTALL=0 rustup default 2>/dev/null | cut -d' ' -f1) || true
     own=$(cd / && rust_version rustc)
     at_least "$pinned" "$own" || fail "Rust $pinned is needed, and rustup's default is ${own:-not set}: run 'rustup toolchain install $pinned'"
 

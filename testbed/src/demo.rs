@@ -56,7 +56,7 @@ pub fn run(config: &DemoConfig) -> ExitCode {
 fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result<(), DemoError> {
     let made = prepare(config, transcript);
     let (session, images) = made.inspect_err(|error| transcript.failed(&error.to_string()))?;
-    let cluster = Cluster { session, transcript };
+    let cluster = Cluster { session, transcript, flavor: images.flavor };
     let told = steps(&cluster, &images);
     if let Err(error) = &told
         && !matches!(error, DemoError::Interrupted)
@@ -96,12 +96,7 @@ fn steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
 fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Images), DemoError> {
     let interrupted = on_interrupt()?;
     transcript.title("Three hosts on this machine");
-    let images = transcript.step("images of Debian's nginx and redis", || {
-        let images = images::ensure(&images::cache()).map_err(std::io::Error::other)?;
-        let how =
-            images.built.map_or("cached".to_owned(), |took| format!("built in {:.0} s", took.as_secs_f64()));
-        Ok((how, images))
-    })?;
+    let images = prepare_images(transcript)?;
     transcript.title("A cluster");
     let cluster = transcript.step("skein init on host1, skein join on the others", || {
         let (directory, driver) = (config.directory.clone(), DriverKind::Namespaces);
@@ -117,6 +112,23 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Ima
         Ok((addresses.join(", "), cluster))
     })?;
     Ok((Session::new(cluster, interrupted), images))
+}
+
+fn prepare_images(transcript: &Transcript) -> Result<Images, DemoError> {
+    let (images, fallback_reason) = transcript.step("images of a web server and a store", || {
+        let (images, reason) = images::ensure_or_busybox(&images::cache()).map_err(std::io::Error::other)?;
+        let outcome = match (&reason, images.built) {
+            (Some(_), _) => "BusyBox instead of Debian's nginx and Redis".to_owned(),
+            (None, Some(took)) => format!("Debian's nginx and Redis, built in {:.0} s", took.as_secs_f64()),
+            (None, None) => "Debian's nginx and Redis, cached".to_owned(),
+        };
+        Ok((outcome, (images, reason)))
+    })?;
+
+    if let Some(reason) = fallback_reason {
+        transcript.line(&reason.to_string());
+    }
+    Ok(images)
 }
 
 fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {

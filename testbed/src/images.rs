@@ -1,8 +1,10 @@
 //! Builds the demo's images, Debian's unmodified nginx and redis, as OCI archives in the project's cache.
 //! They are rebuilt when the recipe below changes. The only network access is to the machine's configured
-//! Debian mirror.
+//! Debian mirror. Without one, the images are made of BusyBox.
 
 mod archive;
+mod busybox;
+mod flavor;
 mod layer;
 mod mirror;
 mod postgres;
@@ -21,6 +23,8 @@ use crate::clock;
 use archive::Image;
 use layer::{Entry, Layer};
 
+pub use busybox::static_busybox;
+pub use flavor::Flavor;
 pub use mirror::MirrorError;
 pub use postgres::{postgres, postgres_with_python};
 
@@ -28,9 +32,6 @@ const SUITE: &str = "bookworm";
 const PACKAGES: &str = "nginx-light,redis-server";
 /// Increment this when the build procedure changes.
 const RECIPE: u32 = 1;
-
-pub const WEB: &str = "docker.io/library/demo-web:1";
-pub const REDIS: &str = "docker.io/library/demo-redis:1";
 
 /// Responds with the pod's name, which is its host name.
 const NGINX_CONF: &str = "\
@@ -66,9 +67,10 @@ pub enum ImageError {
 /// The paths of the image archives.
 #[derive(Debug, Clone)]
 pub struct Images {
+    pub flavor: Flavor,
     pub directory: PathBuf,
     pub web: PathBuf,
-    pub redis: PathBuf,
+    pub store: PathBuf,
     /// How long the build took; `None` if the images were cached.
     pub built: Option<Duration>,
 }
@@ -99,7 +101,18 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     if missing {
         build(&directory, &web, &redis)?;
     }
-    Ok(Images { directory, web, redis, built: missing.then(|| begun.elapsed()) })
+    Ok(Images { flavor: Flavor::Debian, directory, web, store: redis, built: missing.then(|| begun.elapsed()) })
+}
+
+/// Like [`ensure`], but if Debian's images cannot be built, returns BusyBox's together with the reason.
+pub fn ensure_or_busybox(cache: &Path) -> Result<(Images, Option<ImageError>), ImageError> {
+    match ensure(cache) {
+        Ok(images) => Ok((images, None)),
+        Err(reason @ (ImageError::Mirror(_) | ImageError::NoDebootstrap(_) | ImageError::Debootstrap { .. })) => {
+            Ok((busybox::build(cache)?, Some(reason)))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Creates the directory of an image, and waits until no other process builds there.
@@ -133,7 +146,7 @@ fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
 
 fn web_image() -> Image {
     Image {
-        name: WEB,
+        name: Flavor::Debian.web_image(),
         files: vec![Entry::file("etc/nginx/nginx.conf", NGINX_CONF)],
         config: config(&["nginx"], "80/tcp", "SIGQUIT"),
     }
@@ -152,7 +165,7 @@ fn redis_image() -> Image {
         "yes",
     ];
     Image {
-        name: REDIS,
+        name: Flavor::Debian.store_image(),
         files: vec![Entry::directory("data")],
         config: config(&command, "6379/tcp", "SIGTERM"),
     }

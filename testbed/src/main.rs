@@ -160,7 +160,7 @@ fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         Subject::Chaos(args) => return Ok(testbed::scenario::chaos(&args)),
         Subject::Images => {
             let made = images::ensure(&images::cache()).map_err(io::Error::other)?;
-            println!("{}\n{}", made.web.display(), made.redis.display());
+            println!("{}\n{}", made.web.display(), made.store.display());
         }
         Subject::Bench { only } => bench(only)?,
         Subject::ChaosStore { seconds, seed, hosts, voters, directory } => {

@@ -9,8 +9,6 @@ use sha2::{Digest, Sha256};
 
 /// Name of the image.
 pub const NAME: &str = "docker.io/library/small:1";
-/// Where Debian's package busybox-static puts its program.
-const BUSYBOX: &str = "/bin/busybox";
 const WORDS: [&str; 19] = [
     "sh", "ls", "cat", "sleep", "echo", "httpd", "nslookup", "wget", "ip", "ps", "id", "hostname", "nc",
     "true", "false", "touch", "tar", "test", "readlink",
@@ -34,7 +32,7 @@ fn header(size: u64, mode: u32, kind: tar::EntryType) -> tar::Header {
 
 /// The image's layer.
 pub fn layer() -> io::Result<Vec<u8>> {
-    let busybox = std::fs::read(BUSYBOX)?;
+    let busybox = crate::images::static_busybox()?;
     let mut tar = tar::Builder::new(Vec::new());
     for directory in ["bin/", "etc/", "tmp/", "proc/", "sys/", "dev/", "www/"] {
         tar.append_data(&mut header(0, 0o755, tar::EntryType::Directory), directory, io::empty())?;

@@ -60,7 +60,11 @@ pub fn add_raw(tar: &mut tar::Builder<Vec<u8>>, kind: tar::EntryType, path: &str
 }
 
 pub fn busybox_layer() -> Vec<u8> {
-    let busybox = std::fs::read("/bin/busybox").expect("install Debian's package busybox-static");
+    // The set-up provides a static one in the checkout if the system's is linked dynamically.
+    let provided = concat!(env!("CARGO_MANIFEST_DIR"), "/../.cache/tools/bin/busybox");
+    let busybox = std::fs::read(provided).or_else(|_| std::fs::read("/bin/busybox"));
+    let busybox = busybox.expect("run 'scripts/setup.sh test' first");
+
     let mut tar = tar::Builder::new(Vec::new());
     for directory in ["bin", "etc", "tmp", "home", "home/web"] {
         let uid = if directory == "home/web" { 1000 } else { 0 };

@@ -172,11 +172,12 @@ fn removals_and_creations_that_were_cut_off_are_finished() {
 /// Another OCI runtime with crun's command line, where one is installed (Debian's runc).
 #[test]
 fn another_oci_runtime_takes_the_place_of_ours() {
-    let runc = std::path::Path::new("/usr/sbin/runc");
-    if !runc.exists() {
+    // Debian's runc, or that of Docker's containerd.io.
+    let places = ["/usr/sbin/runc", "/usr/bin/runc"].map(std::path::Path::new);
+    let Some(runc) = places.into_iter().find(|path| path.exists()) else {
         eprintln!("skipped: install runc to run this test");
         return;
-    }
+    };
     on_host(async |host| {
         host.kill_agent();
         host.config.oci_runtime = runtime::OciRuntime::Program(runc.to_owned());

@@ -1,5 +1,5 @@
-//! Deploys nginx on every host, redis on one, and a Job that fills redis. It verifies readiness, spreading,
-//! external access and DNS.
+//! Deploys a web server on every host, a store on one, and a Job that fills the store. It verifies readiness,
+//! spreading, external access and DNS.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -9,7 +9,8 @@ use scenario::probe::{ANY_NODE, Probe};
 
 use super::DemoError;
 use super::cluster::{Cluster, Pod};
-use super::manifests::{self, KEYS, NODE_PORT, REDIS_HOST, WEB_REPLICAS};
+use super::manifests::{self, KEYS, NODE_PORT, STORE_HOST, WEB_REPLICAS};
+use crate::images::Flavor;
 use crate::scenario::session::OnNodes;
 
 const ROLLOUT: Duration = Duration::from_secs(60);
@@ -20,36 +21,37 @@ const REQUESTS_PER_HOST: usize = 8;
 /// The pods and Service address before any failure.
 pub struct Applications {
     pub web: Vec<Pod>,
-    pub redis: Pod,
-    pub redis_service: Ipv4Addr,
+    pub store: Pod,
+    pub store_service: Ipv4Addr,
 }
 
 pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
     let transcript = cluster.transcript;
-    transcript.step("skein apply: web ×3, redis, their services", || {
-        cluster.apply("host2", manifests::web())?;
-        cluster.apply("host3", manifests::redis())?;
+    let store_name = cluster.flavor.store_name();
+    transcript.step(&format!("skein apply: web ×3, {store_name}, their services"), || {
+        cluster.apply("host2", manifests::web(cluster.flavor))?;
+        cluster.apply("host3", manifests::store(cluster.flavor))?;
         Ok(("through host2 and host3".to_owned(), ()))
     })?;
-    for name in ["web", "redis"] {
+    for name in ["web", store_name] {
         transcript.step(&format!("skein rollout status deployment/{name}"), || {
-            let seconds = ROLLOUT.as_secs().to_string();
+            let seconds = cluster.cluster.scaled(ROLLOUT).as_secs().to_string();
             let words = ["skein", "rollout", "status", &format!("deployment/{name}"), "--timeout", &seconds];
             let said = cluster.cluster.run("host1", &words, b"", ROLLOUT * 2)?.ok()?;
             Ok((said.trim().lines().last().unwrap_or("").to_owned(), ()))
         })?;
     }
-    let (web, redis) = transcript.step("pods spread over the hosts", || spread(cluster))?;
-    show(cluster, web.iter().chain([&redis]));
+    let (web, store) = transcript.step("pods spread over the hosts", || spread(cluster))?;
+    show(cluster, web.iter().chain([&store]));
     node_ports(cluster, &web)?;
     fill(cluster)?;
-    let service = cluster.json("host1", &["get", "service", "redis"])?;
+    let service = cluster.json("host1", &["get", "service", store_name])?;
     let address = service["spec"]["clusterIP"].as_str().and_then(|ip| ip.parse().ok());
-    let redis_service = address.ok_or_else(|| DemoError::Expected {
-        expected: "a ClusterIP of the service redis".to_owned(),
+    let store_service = address.ok_or_else(|| DemoError::Expected {
+        expected: format!("a ClusterIP of the service {store_name}"),
         found: service["spec"].to_string(),
     })?;
-    Ok(Applications { web, redis, redis_service })
+    Ok(Applications { web, store, store_service })
 }
 
 /// Prints pods with their nodes and addresses.
@@ -66,11 +68,11 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
         let expected = format!("{WEB_REPLICAS} ready web pods on different hosts");
         return Err(DemoError::Expected { expected, found: format!("{web:?}") });
     }
-    let redis = cluster.pods("host1", "redis")?;
-    match redis.as_slice() {
-        [pod] if pod.node == REDIS_HOST && pod.ready => Ok((String::new(), (web, pod.clone()))),
+    let store = cluster.pods("host1", cluster.flavor.store_name())?;
+    match store.as_slice() {
+        [pod] if pod.node == STORE_HOST && pod.ready => Ok((String::new(), (web, pod.clone()))),
         other => Err(DemoError::Expected {
-            expected: format!("redis ready on {REDIS_HOST}"),
+            expected: format!("the store ready on {STORE_HOST}"),
             found: format!("{other:?}"),
         }),
     }
@@ -92,15 +94,15 @@ fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
 }
 
 /// Requests the node port of each host in turn.
-pub fn web_probe() -> Probe {
-    Probe::http("web", ANY_NODE, NODE_PORT, "/", ANSWER)
+pub fn web_probe(cluster: &Cluster<'_>) -> Probe {
+    Probe::http("web", ANY_NODE, NODE_PORT, "/", cluster.cluster.scaled(ANSWER))
 }
 
 /// The names of the pods that respond at one host's node port. Every request must succeed.
 pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTreeSet<String>, DemoError> {
     let mut names = BTreeSet::new();
     for _ in 0..REQUESTS_PER_HOST {
-        let answer = web_probe().attempt(&cluster.session, host);
+        let answer = web_probe(cluster).attempt(&cluster.session, host);
         match answer {
             Ok(name) if web.iter().any(|pod| pod.name == name) => names.insert(name),
             other => {
@@ -113,14 +115,15 @@ pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTre
 }
 
 fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
-    cluster.transcript.step("a job fills redis by its DNS name", || {
-        cluster.apply("host1", manifests::fill())?;
+    let store_name = cluster.flavor.store_name();
+    cluster.transcript.step(&format!("a job fills {store_name} by its DNS name"), || {
+        cluster.apply("host1", manifests::fill(cluster.flavor))?;
         cluster.wait("the job fill to complete", ROLLOUT, || {
             let job = cluster.json("host1", &["get", "job", "fill"])?;
             Ok(if job["status"]["succeeded"] == 1 { Ok(()) } else { Err(job["status"].to_string()) })
         })?;
         let log = cluster.ok("host3", &["skein", "logs", "job/fill"])?;
-        let expected = format!("redis holds {KEYS} keys");
+        let expected = format!("{store_name} holds {KEYS} keys");
         if log.lines().any(|line| line == expected) {
             return Ok((format!("its log: {}", log.trim()), ()));
         }
@@ -128,10 +131,15 @@ fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
     })
 }
 
-/// Queries the number of keys through the redis Service, from host `from`.
-pub fn redis_keys(cluster: &Cluster<'_>, from: &str, service: Ipv4Addr) -> Result<usize, DemoError> {
-    let script = format!("exec 3<>/dev/tcp/{service}/6379 && printf 'DBSIZE\\r\\n' >&3 && head -n 1 <&3");
+/// Queries the number of keys through the store's Service, from host `from`.
+pub fn stored_keys(cluster: &Cluster<'_>, from: &str, service: Ipv4Addr) -> Result<usize, DemoError> {
+    let script = match cluster.flavor {
+        Flavor::Debian => format!("exec 3<>/dev/tcp/{service}/6379 && printf 'DBSIZE\\r\\n' >&3 && head -n 1 <&3"),
+        Flavor::BusyBox => format!("curl --silent --show-error --noproxy '*' http://{service}/cgi-bin/keys"),
+    };
     let text = cluster.cluster.run(from, &["bash", "-c", &script], b"", ANSWER)?.ok()?;
-    let keys = text.trim().strip_prefix(':').and_then(|n| n.parse().ok());
-    keys.ok_or_else(|| DemoError::Expected { expected: "a key count from redis".to_owned(), found: text })
+
+    // Redis puts a colon before a number.
+    let keys = text.trim().trim_start_matches(':').parse().ok();
+    keys.ok_or_else(|| DemoError::Expected { expected: "a key count from the store".to_owned(), found: text })
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::DemoError;
 use super::transcript::Transcript;
-use crate::images::Images;
+use crate::images::{Flavor, Images};
 use crate::scenario::session::{COMMAND_LIMIT, OnNodes, Session, items};
 
 const JOIN: Duration = Duration::from_secs(30);
@@ -15,6 +15,7 @@ const JOIN: Duration = Duration::from_secs(30);
 pub struct Cluster<'t> {
     pub session: Session,
     pub transcript: &'t Transcript,
+    pub flavor: Flavor,
 }
 
 impl Deref for Cluster<'_> {
@@ -90,7 +91,7 @@ impl Cluster<'_> {
 
     fn load_images(&self, images: &Images) -> Result<String, DemoError> {
         let mut holders = String::new();
-        for archive in [&images.web, &images.redis] {
+        for archive in [&images.web, &images.store] {
             let bytes = std::fs::read(archive)?;
             let said = self.cluster.run("host1", &["skein", "image", "load"], &bytes, COMMAND_LIMIT)?.ok()?;
             holders = said.trim().rsplit_once(" on ").map_or(said.clone(), |(_, on)| on.to_owned());

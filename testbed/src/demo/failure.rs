@@ -10,9 +10,9 @@ use rand::rngs::StdRng;
 use scenario::probe::Prober;
 
 use super::DemoError;
-use super::application::{Applications, answers_of, redis_keys, show, web_probe};
+use super::application::{Applications, answers_of, stored_keys, show, web_probe};
 use super::cluster::{Cluster, Pod};
-use super::manifests::{KEYS, REDIS_HOST, WEB_REPLICAS};
+use super::manifests::{KEYS, STORE_HOST, WEB_REPLICAS};
 use super::timeline::{self, Moment, Timeline, Victim};
 use crate::clock;
 use crate::cluster::{Fault, Target};
@@ -25,7 +25,7 @@ const REPLACED: Duration = Duration::from_secs(20);
 const RETURN: Duration = Duration::from_secs(30);
 /// How long requests are sent before the kill and after the replacement.
 const QUIET: Duration = Duration::from_secs(1);
-const LONGEST_WAIT_MS: u64 = 1500;
+const LONGEST_WAIT: Duration = Duration::from_millis(1500);
 /// Prints the pid of the agent, which is the only process named skein with the argument `agent`.
 const AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = skein ] && \
                      grep -qzx agent $p/cmdline && echo ${p#/proc/}; done 2>/dev/null; true";
@@ -33,49 +33,50 @@ const AGENT: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" =
 const PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c\" = \"$0\" ] && \
                          echo ${p#/proc/} $(cut -d' ' -f22 $p/stat); done 2>/dev/null; true";
 
-/// Kills the agent on redis' node, and checks that redis is unaffected.
+/// Kills the agent on the store's node, and checks that the store is unaffected.
 pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), DemoError> {
-    let before = processes(cluster, REDIS_HOST, "redis-server")?;
+    let store = cluster.flavor.store_name();
+    let before = store_process(cluster)?;
     let old =
-        cluster.transcript.step(&format!("kill -9 the agent of {REDIS_HOST}, where redis runs"), || {
+        cluster.transcript.step(&format!("kill -9 the agent of {STORE_HOST}, where {store} runs"), || {
             let old = kill_agent(cluster)?;
             // The init restarts the agent only after a delay, so no agent is running now.
-            expect_keys(cluster, REDIS_HOST, applications)?;
+            expect_keys(cluster, STORE_HOST, applications)?;
             expect_keys(cluster, "host1", applications)?;
-            Ok((format!("redis still responds: {KEYS} keys"), old))
+            Ok((format!("{store} still responds: {KEYS} keys"), old))
         })?;
     cluster.transcript.step("the agent restarts automatically", || {
         await_agent(cluster, &old)?;
-        let pod = cluster.wait("redis to be ready, seen by its own agent", AGENT_BACK, || {
-            let pods = cluster.pods(REDIS_HOST, "redis")?;
-            let pod = pods.iter().find(|pod| pod.ready && pod.name == applications.redis.name).cloned();
+        let pod = cluster.wait("the store to be ready, seen by its own agent", AGENT_BACK, || {
+            let pods = cluster.pods(STORE_HOST, store)?;
+            let pod = pods.iter().find(|pod| pod.ready && pod.name == applications.store.name).cloned();
             Ok(pod.ok_or_else(|| format!("{pods:?}")))
         })?;
-        let after = processes(cluster, REDIS_HOST, "redis-server")?;
-        if before != after || before.is_empty() || pod.container != applications.redis.container {
+        let after = store_process(cluster)?;
+        if before != after || before.is_none() || pod.container != applications.store.container {
             let expected =
-                format!("the same redis: process {before:?}, container {:?}", applications.redis.container);
+                format!("the same {store}: process {before:?}, container {:?}", applications.store.container);
             return Err(DemoError::Expected {
                 expected,
                 found: format!("process {after:?}, container {:?}", pod.container),
             });
         }
-        let pid = before.first().and_then(|line| line.split(' ').next()).unwrap_or("");
-        Ok((format!("redis is the same process, pid {pid}, 0 restarts"), ()))
+        let pid = before.as_ref().and_then(|line| line.split(' ').next()).unwrap_or("");
+        Ok((format!("{store} is the same process, pid {pid}, 0 restarts"), ()))
     })
 }
 
-/// Kills the agent on redis' node, and returns its pid.
+/// Kills the agent on the store's node, and returns its pid.
 fn kill_agent(cluster: &Cluster<'_>) -> Result<String, DemoError> {
-    let pid = cluster.ok(REDIS_HOST, &["sh", "-c", AGENT])?;
-    cluster.ok(REDIS_HOST, &["sh", "-c", "kill -9 $0", &pid])?;
+    let pid = cluster.ok(STORE_HOST, &["sh", "-c", AGENT])?;
+    cluster.ok(STORE_HOST, &["sh", "-c", "kill -9 $0", &pid])?;
     Ok(pid)
 }
 
 fn await_agent(cluster: &Cluster<'_>, old: &str) -> Result<(), DemoError> {
     cluster.wait("a new agent that responds", AGENT_BACK, || {
-        let pid = cluster.ok(REDIS_HOST, &["sh", "-c", AGENT])?;
-        cluster.leader(REDIS_HOST)?;
+        let pid = cluster.ok(STORE_HOST, &["sh", "-c", AGENT])?;
+        cluster.leader(STORE_HOST)?;
         Ok(if pid.is_empty() || pid == old { Err(format!("pid {pid:?}")) } else { Ok(()) })
     })
 }
@@ -93,13 +94,13 @@ pub struct Killed {
 
 /// Powers off the leader's node without notice, while requests are sent to the other nodes.
 pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Killed, DemoError> {
-    let name = cluster.transcript.step(&format!("{REDIS_HOST} is not the leader"), || {
+    let name = cluster.transcript.step(&format!("{STORE_HOST} is not the leader"), || {
         let name = leader_elsewhere(cluster)?;
         Ok((format!("{name} is the leader"), name))
     })?;
     let names = cluster.names();
     let survivors: Vec<&str> = names.iter().map(String::as_str).filter(|host| *host != name).collect();
-    let (prober, stop) = (Prober::new(web_probe(), Some(name.clone())), AtomicBool::new(false));
+    let (prober, stop) = (Prober::new(web_probe(cluster), Some(name.clone())), AtomicBool::new(false));
     // The prober counts failures only of nodes that it has seen in service.
     prober
         .check(&cluster.session)
@@ -121,7 +122,7 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     judge(cluster, &asked, killed)?;
     cluster.transcript.step("pods spread over the survivors", || new_spread(&name, &web))?;
     show(cluster, web.iter());
-    cluster.transcript.step("redis was not affected", || {
+    cluster.transcript.step(&format!("{} was not affected", cluster.flavor.store_name()), || {
         survivors.iter().try_for_each(|host| expect_keys(cluster, host, applications))?;
         Ok((format!("{KEYS} keys"), ()))
     })?;
@@ -152,11 +153,12 @@ pub fn comes_back(
     })?;
     cluster.transcript.step("it runs none of the replaced pods", || {
         let wanted = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
-        cluster.wait(&format!("{wanted} nginx on {name}"), RETURN, || {
-            let running = processes(cluster, name, "nginx")?.len();
-            // Each nginx master process also has a worker.
+        let server = cluster.flavor.web_process();
+        cluster.wait(&format!("{wanted} {server} on {name}"), RETURN, || {
+            let running = processes(cluster, name, server)?.len();
+            // A server may have child processes.
             let right = if wanted == 0 { running == 0 } else { running >= wanted };
-            Ok(if right { Ok(()) } else { Err(format!("{running} processes of nginx")) })
+            Ok(if right { Ok(()) } else { Err(format!("{running} processes of {server}")) })
         })?;
         Ok((String::new(), ()))
     })?;
@@ -164,9 +166,9 @@ pub fn comes_back(
         let web = cluster.pods(name, "web")?;
         let answered = cluster
             .wait("answers", RETURN, || Ok(answers_of(cluster, name, &web).map_err(|e| e.to_string())))?;
-        let same = cluster.pods(name, "redis")?.iter().any(|pod| pod.name == applications.redis.name);
+        let same = cluster.pods(name, cluster.flavor.store_name())?.iter().any(|pod| pod.name == applications.store.name);
         let expected =
-            || DemoError::Expected { expected: "the same redis pod".into(), found: "another".into() };
+            || DemoError::Expected { expected: "the same pod of the store".into(), found: "another".into() };
         if same { Ok((format!("{} pods responded", answered.len()), ())) } else { Err(expected()) }
     })
 }
@@ -186,12 +188,12 @@ fn took_part(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Result<(),
 }
 
 fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -> Result<(), DemoError> {
-    let found = redis_keys(cluster, from, applications.redis_service)?;
+    let found = stored_keys(cluster, from, applications.store_service)?;
     if found == KEYS {
         return Ok(());
     }
     Err(DemoError::Expected {
-        expected: format!("{KEYS} keys in redis, queried from {from}"),
+        expected: format!("{KEYS} keys in the store, queried from {from}"),
         found: found.to_string(),
     })
 }
@@ -201,13 +203,22 @@ fn processes(cluster: &Cluster<'_>, host: &str, name: &str) -> Result<BTreeSet<S
     Ok(cluster.ok(host, &["sh", "-c", PROCESSES, name])?.lines().map(str::to_owned).collect())
 }
 
-/// Returns a leader other than redis' node. While that node leads, kills its agent to force an election.
+/// The PID and start time of the store's oldest process. Its children handle single requests.
+fn store_process(cluster: &Cluster<'_>) -> Result<Option<String>, DemoError> {
+    let all = processes(cluster, STORE_HOST, cluster.flavor.store_process())?;
+    let started = |line: &String| line.rsplit(' ').next().and_then(|ticks| ticks.parse::<u64>().ok());
+
+    // A process that has just exited has no start time.
+    Ok(all.into_iter().min_by_key(|line| started(line).unwrap_or(u64::MAX)))
+}
+
+/// Returns a leader other than the store's node. While that node leads, kills its agent to force an election.
 fn leader_elsewhere(cluster: &Cluster<'_>) -> Result<String, DemoError> {
-    cluster.wait(&format!("a leader that is not {REDIS_HOST}"), LEADER_MOVES, || {
+    cluster.wait(&format!("a leader that is not {STORE_HOST}"), LEADER_MOVES, || {
         let seen = BTreeSet::from([cluster.leader("host1")?, cluster.leader("host3")?]);
         let leader = seen.iter().flatten().next().cloned();
         match leader {
-            Some(name) if seen.len() == 1 && name != REDIS_HOST => Ok(Ok(name)),
+            Some(name) if seen.len() == 1 && name != STORE_HOST => Ok(Ok(name)),
             Some(name) if seen.len() == 1 => {
                 await_agent(cluster, &kill_agent(cluster)?)?;
                 Ok(Err(format!("{name} is the leader")))
@@ -274,15 +285,16 @@ fn judge(cluster: &Cluster<'_>, asked: &[Sample], killed_ms: u64) -> Result<(), 
         let ProbeResult { requests, failed, slowest_ms, .. } =
             ProbeResult::of("web", asked, cluster.now_ms());
         let longest = span(slowest_ms);
-        if failed == 0 && slowest_ms <= LONGEST_WAIT_MS && requests > 0 {
+        let limit_ms = cluster.cluster.scaled(LONGEST_WAIT).as_millis() as u64;
+        if failed == 0 && slowest_ms <= limit_ms && requests > 0 {
             return Ok((format!("{requests} sent, none failed, longest wait {longest}"), ()));
         }
-        let bad = asked.iter().filter(|one| one.result.is_err() || one.took_ms > LONGEST_WAIT_MS).take(8);
+        let bad = asked.iter().filter(|one| one.result.is_err() || one.took_ms > limit_ms).take(8);
         let bad = bad.map(|one| {
             let (after, took) = (one.at_ms.saturating_sub(killed_ms), span(one.took_ms));
             format!("\n{after} ms after the kill, took {took}: {:?}", one.result)
         });
-        let expected = format!("no failed request, no wait above {}", span(LONGEST_WAIT_MS));
+        let expected = format!("no failed request, no wait above {}", span(limit_ms));
         let found =
             format!("{failed} of {requests} failed, longest wait {longest}{}", bad.collect::<String>());
         Err(DemoError::expected(expected, found))

@@ -1,14 +1,17 @@
 //! The demo's applications, as standard Kubernetes manifests.
 
-use crate::images::{REDIS, WEB};
+use crate::images::Flavor;
 
 pub const NODE_PORT: u16 = 30080;
 pub const WEB_REPLICAS: usize = 3;
-/// The host that redis keeps its data on.
-pub const REDIS_HOST: &str = "host2";
+/// The host that the store keeps its data on.
+pub const STORE_HOST: &str = "host2";
 pub const KEYS: usize = 100;
 
-pub fn web() -> String {
+pub fn web(flavor: Flavor) -> String {
+    let image = flavor.web_image();
+    let container = flavor.web_process();
+
     format!(
         "\
 apiVersion: apps/v1
@@ -22,8 +25,8 @@ spec:
     spec:
       terminationGracePeriodSeconds: 5
       containers:
-      - name: nginx
-        image: {WEB}
+      - name: {container}
+        image: {image}
         ports: [{{ containerPort: 80 }}]
         resources: {{ requests: {{ cpu: 50m, memory: 32Mi }} }}
 ---
@@ -38,41 +41,55 @@ spec:
     )
 }
 
-pub fn redis() -> String {
+pub fn store(flavor: Flavor) -> String {
+    let name = flavor.store_name();
+    let image = flavor.store_image();
+    let port = flavor.store_port();
+
     format!(
         "\
 apiVersion: apps/v1
 kind: Deployment
-metadata: {{ name: redis, labels: {{ app: redis }} }}
+metadata: {{ name: {name}, labels: {{ app: {name} }} }}
 spec:
   replicas: 1
-  selector: {{ matchLabels: {{ app: redis }} }}
+  selector: {{ matchLabels: {{ app: {name} }} }}
   template:
-    metadata: {{ labels: {{ app: redis }} }}
+    metadata: {{ labels: {{ app: {name} }} }}
     spec:
-      nodeSelector: {{ kubernetes.io/hostname: {REDIS_HOST} }}
+      nodeSelector: {{ kubernetes.io/hostname: {STORE_HOST} }}
       terminationGracePeriodSeconds: 5
       containers:
-      - name: redis
-        image: {REDIS}
-        ports: [{{ containerPort: 6379 }}]
+      - name: {name}
+        image: {image}
+        ports: [{{ containerPort: {port} }}]
         resources: {{ requests: {{ cpu: 50m, memory: 32Mi }} }}
         volumeMounts: [{{ name: data, mountPath: /data }}]
       volumes:
       - name: data
-        hostPath: {{ path: /srv/redis, type: DirectoryOrCreate }}
+        hostPath: {{ path: /srv/{name}, type: DirectoryOrCreate }}
 ---
 apiVersion: v1
 kind: Service
-metadata: {{ name: redis }}
+metadata: {{ name: {name} }}
 spec:
-  selector: {{ app: redis }}
-  ports: [{{ port: 6379 }}]
+  selector: {{ app: {name} }}
+  ports: [{{ port: {port} }}]
 "
     )
 }
 
-pub fn fill() -> String {
+pub fn fill(flavor: Flavor) -> String {
+    let name = flavor.store_name();
+    let image = flavor.store_image();
+    let (send, count) = match flavor {
+        Flavor::Debian => (r#"echo "$commands" | redis-cli -h $host"#, "redis-cli -h $host DBSIZE"),
+        Flavor::BusyBox => (
+            r#"echo "$commands" >/body; wget -qO- --post-file /body http://$host/cgi-bin/keys"#,
+            "wget -qO- http://$host/cgi-bin/keys",
+        ),
+    };
+
     format!(
         "\
 apiVersion: batch/v1
@@ -86,14 +103,15 @@ spec:
       restartPolicy: Never
       containers:
       - name: fill
-        image: {REDIS}
+        image: {image}
         command:
         - sh
         - -ec
         - |
-          redis=redis.default.svc.cluster.local
-          for i in $(seq 1 {KEYS}); do echo \"SET key:$i value-$i\"; done | redis-cli -h $redis > /dev/null
-          echo \"redis holds $(redis-cli -h $redis DBSIZE) keys\"
+          host={name}.default.svc.cluster.local
+          commands=$(for i in $(seq 1 {KEYS}); do echo \"SET key:$i value-$i\"; done)
+          {send} >/dev/null
+          echo \"{name} holds $({count}) keys\"
 "
     )
 }

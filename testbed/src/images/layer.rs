@@ -56,6 +56,14 @@ impl Entry {
         Entry { path: path.into(), mode: 0o644, owner: (0, 0), content: Content::Bytes(text.into()) }
     }
 
+    pub fn program(path: &str, bytes: Vec<u8>) -> Entry {
+        Entry { path: path.into(), mode: 0o755, owner: (0, 0), content: Content::Bytes(bytes) }
+    }
+
+    pub fn symlink(path: &str, target: &str) -> Entry {
+        Entry { path: path.into(), mode: 0o777, owner: (0, 0), content: Content::Symlink(target.into()) }
+    }
+
     pub fn directory(path: &str) -> Entry {
         Entry { path: path.into(), mode: 0o755, owner: (0, 0), content: Content::Directory }
     }

@@ -1,16 +1,22 @@
-//! Reads the machine's Debian mirror and proxy from apt's configuration. There is no built-in default server.
+//! Finds a Debian mirror among the machine's apt sources. There is no built-in default server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// No mirror is configured.
-#[derive(Debug, thiserror::Error)]
+/// Suites whose source is probably a Debian mirror, whatever its URL.
+const DEBIAN_SUITES: [&str; 9] =
+    ["bullseye", "bookworm", "trixie", "forky", "sid", "oldstable", "stable", "testing", "unstable"];
+/// What debootstrap can download from.
+const SCHEMES: [&str; 3] = ["http:", "https:", "file:"];
+
+/// There is no usable mirror.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MirrorError {
-    #[error(
-        "no Debian mirror for {suite} in /etc/apt/sources.list or /etc/apt/sources.list.d: add one (a line `deb MIRROR {suite} main`)"
-    )]
-    None { suite: String },
+    #[error("this machine's apt sources name no Debian mirror")]
+    None,
+    #[error("Debian {suite} cannot be downloaded from this machine's apt sources ({tried})")]
+    Unusable { suite: String, tried: String },
 }
 
 /// The Debian mirror to download packages from.
@@ -21,72 +27,151 @@ pub struct Mirror {
     pub proxy: Option<String>,
 }
 
-/// One source of packages: its URL, suites and components.
+/// One entry of apt's sources.
 #[derive(Debug, PartialEq, Eq)]
 struct Source {
-    url: String,
+    uris: Vec<String>,
     suites: Vec<String>,
     components: Vec<String>,
 }
 
+/// The first mirror that responds and has this suite.
 pub fn of_this_machine(suite: &str) -> Result<Mirror, MirrorError> {
-    let listed: Vec<Source> = files().iter().flat_map(|path| sources(path)).collect();
-    let url = choose(&listed, suite).ok_or_else(|| MirrorError::None { suite: suite.to_owned() })?;
+    let urls = candidates(Path::new("/etc/apt"));
+    let url = choose(&urls, suite, |url| release_file(url, suite))?;
+
     Ok(Mirror { proxy: proxy(&url), url })
 }
 
-/// Prefers the source that lists this suite. Otherwise uses one for another Debian suite, since a mirror has them all.
-fn choose(listed: &[Source], suite: &str) -> Option<String> {
-    let main = |source: &&Source| {
-        let special = |s: &String| s.contains("security") || s.contains('/');
-        source.components.iter().any(|c| c == "main") && !source.suites.iter().any(special)
-    };
-    let exact = listed.iter().filter(main).find(|source| source.suites.iter().any(|s| s == suite));
-    let debian = |source: &&Source| source.url.trim_end_matches('/').ends_with("debian");
-    let other = || listed.iter().filter(main).find(debian);
-    exact.or_else(other).map(|source| source.url.clone())
+/// Vendors' repositories also call their suites `bookworm main`, so only the Release file identifies a mirror.
+fn choose(
+    urls: &[String],
+    suite: &str,
+    release_file: impl Fn(&str) -> Option<String>,
+) -> Result<String, MirrorError> {
+    if urls.is_empty() {
+        return Err(MirrorError::None);
+    }
+
+    let is_debian = |release: String| release.lines().any(|line| line == "Origin: Debian");
+    match urls.iter().find(|url| release_file(url).is_some_and(is_debian)) {
+        Some(url) => Ok(url.clone()),
+        None => {
+            let tried: Vec<String> = urls.iter().map(|url| without_password(url)).collect();
+            Err(MirrorError::Unusable { suite: suite.to_owned(), tried: tried.join(", ") })
+        }
+    }
 }
 
-fn files() -> Vec<PathBuf> {
-    let mut found = vec![PathBuf::from("/etc/apt/sources.list")];
-    let more = fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten().flatten().map(|e| e.path());
-    found.extend(more);
+fn without_password(url: &str) -> String {
+    match (url.split_once("://"), url.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, rest))) => format!("{scheme}://{rest}"),
+        _ => url.to_owned(),
+    }
+}
+
+/// The URLs in apt's configuration directory that may be Debian mirrors. A mirror of one release has them all.
+fn candidates(directory: &Path) -> Vec<String> {
+    let mut urls = Vec::new();
+    for source in files(directory).iter().flat_map(|path| sources(path)) {
+        let has_main = source.components.iter().any(|component| component == "main");
+        let is_security = source.suites.iter().all(|suite| suite.contains("security") || suite.contains('/'));
+        if !has_main || is_security {
+            continue;
+        }
+
+        let has_debian_suite = source.suites.iter().any(|suite| DEBIAN_SUITES.contains(&suite.as_str()));
+        for url in source.uris.iter().flat_map(|uri| resolve(uri)) {
+            let is_plausible = has_debian_suite || url.ends_with("/debian");
+            if is_plausible && !urls.contains(&url) {
+                urls.push(url);
+            }
+        }
+    }
+    urls
+}
+
+/// The URLs behind a source's URI. `mirror+file:` names a file that lists them (apt-transport-mirror(1)).
+fn resolve(uri: &str) -> Vec<String> {
+    let list = match uri.strip_prefix("mirror+file:") {
+        Some(path) => fs::read_to_string(path).unwrap_or_default(),
+        None => uri.to_owned(),
+    };
+
+    list.lines()
+        .filter_map(|line| line.split_whitespace().next())
+        .filter(|url| SCHEMES.iter().any(|scheme| url.starts_with(scheme)))
+        .map(|url| url.trim_end_matches('/').to_owned())
+        .collect()
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let parts = fs::read_dir(directory.join("sources.list.d")).into_iter().flatten().flatten();
+
+    let mut found: Vec<PathBuf> = parts.map(|entry| entry.path()).collect();
     found.sort();
+    found.insert(0, directory.join("sources.list"));
     found
 }
 
 fn sources(path: &Path) -> Vec<Source> {
     let text = fs::read_to_string(path).unwrap_or_default();
-    match path.extension().and_then(|e| e.to_str()) {
-        Some("sources") => text.split("\n\n").filter_map(stanza).collect(),
-        Some("list") => text.lines().filter_map(line).collect(),
+    let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+
+    match path.extension().and_then(|extension| extension.to_str()) {
+        Some("sources") => lines.split(|line| line.trim().is_empty()).filter_map(stanza).collect(),
+        Some("list") => lines.into_iter().filter_map(one_line).collect(),
         _ => Vec::new(),
     }
 }
 
-/// `deb [options] URL SUITE COMPONENT…`
-fn line(line: &str) -> Option<Source> {
-    let rest = line.trim().strip_prefix("deb ")?.trim_start();
-    let rest = if rest.starts_with('[') { rest.split_once(']')?.1 } else { rest };
+/// `deb [options] URI SUITE COMPONENT…`
+fn one_line(line: &str) -> Option<Source> {
+    let (kind, rest) = line.trim().split_once(char::is_whitespace)?;
+    if kind != "deb" {
+        return None;
+    }
+
+    let rest = if rest.trim_start().starts_with('[') { rest.split_once(']')?.1 } else { rest };
     let mut words = rest.split_whitespace().map(str::to_owned);
-    Some(Source { url: words.next()?, suites: vec![words.next()?], components: words.collect() })
+    Some(Source { uris: vec![words.next()?], suites: vec![words.next()?], components: words.collect() })
 }
 
 /// `Types: deb`, `URIs: …`, `Suites: …`, `Components: …`
-fn stanza(text: &str) -> Option<Source> {
-    let field = |name: &str| {
-        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        Some(value.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
-    };
-    let enabled = field("Enabled").is_none_or(|words| words != ["no"]);
-    if !enabled || !field("Types")?.iter().any(|t| t == "deb") {
+fn stanza(lines: &[&str]) -> Option<Source> {
+    let is_enabled = field(lines, "Enabled").is_none_or(|words| words != ["no"]);
+    if !is_enabled || !field(lines, "Types")?.iter().any(|kind| kind == "deb") {
         return None;
     }
+
     Some(Source {
-        url: field("URIs")?.into_iter().next()?,
-        suites: field("Suites")?,
-        components: field("Components")?,
+        uris: field(lines, "URIs")?,
+        suites: field(lines, "Suites")?,
+        components: field(lines, "Components")?,
     })
+}
+
+/// The words of a stanza's field, which continues on indented lines.
+fn field(lines: &[&str], name: &str) -> Option<Vec<String>> {
+    let (index, first) = lines.iter().enumerate().find_map(|(index, line)| {
+        let (key, value) = line.split_once(':')?;
+        key.eq_ignore_ascii_case(name).then_some((index, value))
+    })?;
+    let continued = lines.iter().skip(index + 1).copied().take_while(|line| line.starts_with([' ', '\t']));
+
+    Some([first].into_iter().chain(continued).flat_map(str::split_whitespace).map(str::to_owned).collect())
+}
+
+/// Downloads a suite's Release file. Unlike debootstrap, it gives up soon on a machine without a network.
+fn release_file(url: &str, suite: &str) -> Option<String> {
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--fail", "--location", "--connect-timeout", "10", "--max-time", "30"]);
+    if let Some(proxy) = proxy(url) {
+        curl.env("http_proxy", &proxy).env("https_proxy", &proxy);
+    }
+
+    let output = curl.arg(format!("{url}/dists/{suite}/Release")).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// The proxy from apt's configuration. Proxy variables in the environment are inherited anyway.
@@ -105,37 +190,68 @@ fn proxy(url: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    const STANZAS: &str = "\
-Types: deb
-# a comment
-URIs: http://mirror.example/debian
-Suites: bookworm bookworm-updates
-Components: main
-Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
+    /// The candidates in an /etc/apt with these files. `DIRECTORY` in a file stands for its path.
+    fn candidates_in(files: &[(&str, &str)]) -> Vec<String> {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("sources.list.d")).unwrap();
+        for (name, text) in files {
+            let text = text.replace("DIRECTORY", directory.path().to_str().unwrap());
+            fs::write(directory.path().join(name), text).unwrap();
+        }
 
-Types: deb
-URIs: http://mirror.example/debian-security
-Suites: bookworm-security
-Components: main";
-
-    #[test]
-    fn both_forms_of_sources_are_read() {
-        let listed: Vec<Source> = STANZAS.split("\n\n").filter_map(stanza).collect();
-        assert_eq!(choose(&listed, "bookworm").as_deref(), Some("http://mirror.example/debian"));
-        let listed: Vec<Source> = [
-            "# deb http://off.example/debian bookworm main",
-            "deb [arch=amd64 signed-by=/k] https://cloud.example/apt sdk main",
-            "deb http://two.example/debian/ trixie main contrib",
-        ]
-        .into_iter()
-        .filter_map(line)
-        .collect();
-        assert_eq!(choose(&listed, "bookworm").as_deref(), Some("http://two.example/debian/"));
+        candidates(directory.path())
     }
 
     #[test]
-    fn security_and_foreign_sources_are_no_mirror() {
-        let listed: Vec<Source> = STANZAS.split("\n\n").skip(1).filter_map(stanza).collect();
-        assert_eq!(choose(&listed, "bookworm"), None);
+    fn both_forms_of_sources_are_read() {
+        let lines = "# deb http://off.example/debian bookworm main\n\
+            deb [arch=amd64 signed-by=/k] https://cloud.example/apt sdk main\n\
+            deb cdrom:[Debian]/ trixie main\n\
+            deb\thttp://one.example/debian/ trixie main contrib\n";
+        let stanzas = "Types: deb\n# a comment\nURIs: http://two.example/cache\n http://three.example/cache\n\
+            suites: trixie trixie-updates\nComponents: main\n \n\
+            Types: deb\nURIs: http://off.example/debian\nSuites: trixie\nComponents: main\nEnabled: no\n";
+
+        assert_eq!(
+            candidates_in(&[("sources.list", lines), ("sources.list.d/debian.sources", stanzas)]),
+            ["http://one.example/debian", "http://two.example/cache", "http://three.example/cache"]
+        );
+    }
+
+    #[test]
+    fn the_mirror_list_of_a_cloud_image_is_followed() {
+        let list = "# the nearest\nhttps://one.example/debian\tpriority:1\n\nhttp://two.example/debian/\n";
+        for uri in ["mirror+file://DIRECTORY/mirrors", "mirror+file:DIRECTORY/mirrors"] {
+            let stanza = format!("Types: deb deb-src\nURIs: {uri}\nSuites: trixie\nComponents: main\n");
+
+            assert_eq!(
+                candidates_in(&[("sources.list.d/debian.sources", &stanza), ("mirrors", list)]),
+                ["https://one.example/debian", "http://two.example/debian"]
+            );
+        }
+    }
+
+    #[test]
+    fn ubuntu_security_updates_and_a_missing_list_are_no_mirror() {
+        let lines = "deb http://mirror.example/ubuntu/ noble main\n\
+            deb http://mirror.example/debian-security bookworm-security main\n\
+            deb mirror+file:DIRECTORY/absent bookworm main\n";
+        let urls = candidates_in(&[("sources.list", lines)]);
+
+        assert_eq!(choose(&urls, "bookworm", |_| None), Err(MirrorError::None));
+    }
+
+    #[test]
+    fn vendors_and_unreachable_mirrors_are_skipped() {
+        let urls = ["http://vendor/debian", "http://me:secret@down/debian", "http://up/debian"].map(String::from);
+        let release_file = |url: &str| match url {
+            "http://vendor/debian" => Some("Origin: Vendor\n".to_owned()),
+            "http://up/debian" => Some("Origin: Debian\nLabel: Debian\n".to_owned()),
+            _ => None,
+        };
+        assert_eq!(choose(&urls, "bookworm", release_file).unwrap(), "http://up/debian");
+
+        let error = choose(&urls[..2], "bookworm", release_file).unwrap_err().to_string();
+        assert!(error.ends_with("(http://vendor/debian, http://down/debian)"), "{error}");
     }
 }

@@ -101,16 +101,22 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     if missing {
         build(&directory, &web, &redis)?;
     }
-    Ok(Images { flavor: Flavor::Debian, directory, web, store: redis, built: missing.then(|| begun.elapsed()) })
+    Ok(Images {
+        flavor: Flavor::Debian,
+        directory,
+        web,
+        store: redis,
+        built: missing.then(|| begun.elapsed()),
+    })
 }
 
 /// Like [`ensure`], but if Debian's images cannot be built, returns BusyBox's together with the reason.
 pub fn ensure_or_busybox(cache: &Path) -> Result<(Images, Option<ImageError>), ImageError> {
     match ensure(cache) {
         Ok(images) => Ok((images, None)),
-        Err(reason @ (ImageError::Mirror(_) | ImageError::NoDebootstrap(_) | ImageError::Debootstrap { .. })) => {
-            Ok((busybox::build(cache)?, Some(reason)))
-        }
+        Err(
+            reason @ (ImageError::Mirror(_) | ImageError::NoDebootstrap(_) | ImageError::Debootstrap { .. }),
+        ) => Ok((busybox::build(cache)?, Some(reason))),
         Err(error) => Err(error),
     }
 }

@@ -2,6 +2,8 @@
 
 #[path = "tidy/circles.rs"]
 mod circles;
+#[path = "tidy/features.rs"]
+mod features;
 #[path = "tidy/fields.rs"]
 mod fields;
 #[path = "tidy/layers.rs"]

@@ -2,7 +2,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016
 
 check_upgrade-data() {
-    local before running client requests=$work/requests
+    local before running client newest requests=$work/requests
     unpack_release ab0409d
     cluster install_release
     upgrade_workloads
@@ -14,7 +14,8 @@ check_upgrade-data() {
     client=$!
     give 1 target/dist/skein_*.deb
     quietly 1 'skein upgrade skein_*.deb'
-    says "upgrade-data: the cluster version" 5 1 'skein cluster status | sed -n "s/^Version: *\([0-9]*\).*/\1/p"'
+    newest=$(sed -n 's/^pub const NEWEST: Version = Version(\([0-9]*\));$/\1/p' raft-store/src/version.rs)
+    says "upgrade-data: the cluster version" "${newest:?}" 1 'skein cluster status | sed -n "s/^Version: *\([0-9]*\).*/\1/p"'
     kill "$(cat "$work/client.pid")"
     wait $client || true
     expect "upgrade-data: responses to $(wc -l <"$requests") requests meanwhile" "$(sort -u "$requests" | xargs)" here

@@ -134,7 +134,9 @@ fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
 /// Queries the number of keys through the store's Service, from host `from`.
 pub fn stored_keys(cluster: &Cluster<'_>, from: &str, service: Ipv4Addr) -> Result<usize, DemoError> {
     let script = match cluster.flavor {
-        Flavor::Debian => format!("exec 3<>/dev/tcp/{service}/6379 && printf 'DBSIZE\\r\\n' >&3 && head -n 1 <&3"),
+        Flavor::Debian => {
+            format!("exec 3<>/dev/tcp/{service}/6379 && printf 'DBSIZE\\r\\n' >&3 && head -n 1 <&3")
+        }
         Flavor::BusyBox => format!("curl --silent --show-error --noproxy '*' http://{service}/cgi-bin/keys"),
     };
     let text = cluster.cluster.run(from, &["bash", "-c", &script], b"", ANSWER)?.ok()?;

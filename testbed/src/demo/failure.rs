@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use scenario::probe::Prober;
 
 use super::DemoError;
-use super::application::{Applications, answers_of, stored_keys, show, web_probe};
+use super::application::{Applications, answers_of, show, stored_keys, web_probe};
 use super::cluster::{Cluster, Pod};
 use super::manifests::{KEYS, STORE_HOST, WEB_REPLICAS};
 use super::timeline::{self, Moment, Timeline, Victim};
@@ -166,7 +166,10 @@ pub fn comes_back(
         let web = cluster.pods(name, "web")?;
         let answered = cluster
             .wait("answers", RETURN, || Ok(answers_of(cluster, name, &web).map_err(|e| e.to_string())))?;
-        let same = cluster.pods(name, cluster.flavor.store_name())?.iter().any(|pod| pod.name == applications.store.name);
+        let same = cluster
+            .pods(name, cluster.flavor.store_name())?
+            .iter()
+            .any(|pod| pod.name == applications.store.name);
         let expected =
             || DemoError::Expected { expected: "the same pod of the store".into(), found: "another".into() };
         if same { Ok((format!("{} pods responded", answered.len()), ())) } else { Err(expected()) }

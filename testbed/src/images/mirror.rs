@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn vendors_and_unreachable_mirrors_are_skipped() {
-        let urls = ["http://vendor/debian", "http://me:secret@down/debian", "http://up/debian"].map(String::from);
+        let urls =
+            ["http://vendor/debian", "http://me:secret@down/debian", "http://up/debian"].map(String::from);
         let release_file = |url: &str| match url {
             "http://vendor/debian" => Some("Origin: Vendor\n".to_owned()),
             "http://up/debian" => Some("Origin: Debian\nLabel: Debian\n".to_owned()),

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use testbed::small_image;
 
+use crate::backups;
 use crate::services::sh;
 use crate::world::World;
 
@@ -100,18 +101,9 @@ fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container(
             && world.get(0, "quota", "pods")["status"]["used"]["pods"].is_string()
     });
     // Through the node that has no copy of the image.
-    jane_logs_in(world, 1);
-    let pull = "skopeo --insecure-policy copy -q --src-creds jane:example-password docker://registry.skein:5000/jane/note:1";
-    let layer = "ca4bbc5671f5bd004a2ea051efccfd2ec35a365197d4e1e15c58a7e64b0e8ede";
-    assert_eq!(
-        sh(world, 1, &format!("{pull} dir:/srv/note && tar -xzOf /srv/note/{layer} f")),
-        "built-here\n"
-    );
+    jane_pulls_her_image(world, 1, "ca4bbc5671f5bd004a2ea051efccfd2ec35a365197d4e1e15c58a7e64b0e8ede");
 
-    // The blobs of the pods' image are left out of the data.
-    let tools = small_image::archive_of(&small_image::layer().unwrap(), "docker.io/library/tools:1").unwrap();
-    std::fs::write(world.host(0).srv_path().join("tools.tar"), tools).unwrap();
-    sh(world, 0, "skein image load /srv/tools.tar");
+    load_tools(world);
     let read = ["skein", "exec", "db-0", "--", "sh", "-c", "echo $password; cat /data/index.html"];
     world.until("db-0 runs", || world.host(0).run(read).unwrap().success());
     assert_eq!(world.run(0, &read), "sealed-at-rest\nfirst-start-1798203628\n");
@@ -132,6 +124,109 @@ fn the_stores_of_ab0409d_open_with_their_secret_user_image_volume_and_container(
 fn the_backup_of_ab0409d_is_restored_with_its_secret_and_user() {
     let key = "skein-recovery1.e37f3efbf31267154114d4d34d734b06acedb99e9fb72913f29b7465626264a3";
     jane_logs_in(&restore_backup("ab0409d", key), 0);
+}
+
+/// The layer of `jane/note:1` in the data of 469c8bf.
+const NOTE_LAYER: &str = "401ddcdfe8eb94a4c8b2fad64c864bf6e6f6e31671c590f098c3b79e91a335b2";
+
+#[test]
+fn the_stores_of_469c8bf_open_with_their_secret_user_image_volume_container_and_widget() {
+    let world = &open_stores("469c8bf");
+    // Through the node that has no copy of the image.
+    jane_pulls_her_image(world, 1, NOTE_LAYER);
+    assert_secret_is_readable(world);
+    assert_widget_keeps_its_rule_and_owner(world);
+
+    load_tools(world);
+    assert_database_has_its_first_start(world);
+
+    // Each run appends a line to a file in its volume and to one in its writable layer, and prints both.
+    assert_eq!(sh(world, 0, "skein logs stopped"), "one\n".repeat(2));
+    sh(world, 0, "skein start stopped");
+    world.until("the container has run again with its data", || {
+        world.host(0).run(["skein", "logs", "stopped"]).unwrap().stdout == "one\n".repeat(2 + 4)
+    });
+    let stopped = world.get(0, "pod", "stopped");
+    assert_eq!(stopped["spec"]["nodeName"], "host2");
+    assert_eq!(stopped["metadata"]["annotations"]["skein.dev/network"], "shop");
+}
+
+#[test]
+fn the_backup_of_469c8bf_is_restored_with_its_secret_user_and_widget() {
+    let key = "skein-recovery1.e5bc0c527f69044f38fde2dbb96b2b3b83a4899e7ee20347c76eac8e55ba2785";
+    let world = &restore_backup("469c8bf", key);
+
+    jane_logs_in(world, 0);
+    assert_secret_is_readable(world);
+    assert_widget_keeps_its_rule_and_owner(world);
+}
+
+#[test]
+fn the_restic_repository_of_469c8bf_is_restored_with_its_volumes_and_image() {
+    let world = &World::bare(2, "repository-469c8bf");
+    let srv = world.host(0).srv_path();
+    unpack("tar", &["-C", srv.to_str().unwrap(), "-xJf"], &files("469c8bf").join("repository.tar.xz"));
+    std::fs::write(srv.join("password"), "example-password").unwrap();
+
+    backups::sh(world, 0, "skein backup restore --repository /srv/repository --password-file /srv/password");
+    assert_secret_is_readable(world);
+    assert_widget_keeps_its_rule_and_owner(world);
+    jane_pulls_her_image(world, 0, NOTE_LAYER);
+
+    // Both volumes belong to host2, and are restored when it joins.
+    world.join(0, 1);
+    backups::until(world, 0, "the volumes are restored", || {
+        world.api(0).get("/skein/v1/backup-status").is_ok_and(|status| status["restoring"] == json!([]))
+    });
+
+    load_tools(world);
+    sh(world, 0, "skein scale statefulset/db --replicas 1");
+    assert_database_has_its_first_start(world);
+    assert_eq!(sh(world, 1, "skein run --rm -v notes:/notes tools:1 cat /notes/f"), "one\n");
+}
+
+fn assert_secret_is_readable(world: &World) {
+    let read = "skein get secret login -o jsonpath='{.data.password}' | base64 -d";
+    assert_eq!(sh(world, 0, read), "sealed-at-rest");
+}
+
+fn assert_database_has_its_first_start(world: &World) {
+    let read = ["skein", "exec", "db-0", "--", "cat", "/d/index.html"];
+    world.until("db-0 runs", || world.host(0).run(read).unwrap().success());
+    assert_eq!(world.run(0, &read), "first-start-1798465610\n");
+}
+
+fn assert_widget_keeps_its_rule_and_owner(world: &World) {
+    let path = "/apis/example.com/v1/namespaces/default/widgets/one";
+    let apply = |manager: &str, size: i64| {
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "spec": {"size": size}});
+        let path = format!("{path}?fieldManager={manager}");
+        world.api(0).ask("PATCH", &path, "application/apply-patch+yaml", &widget.to_string())
+    };
+    assert_eq!(world.api(0).get(path).unwrap()["spec"]["size"], 7);
+
+    let conflict = apply("other", 8).unwrap_err().to_string();
+    assert!(conflict.contains("conflict") && conflict.contains("kubectl"), "{conflict}");
+    let invalid = apply("kubectl", 0).unwrap_err().to_string();
+    assert!(invalid.contains("self.size > 0"), "{invalid}");
+
+    apply("kubectl", 8).unwrap();
+    assert_eq!(world.api(0).get(path).unwrap()["spec"]["size"], 8);
+}
+
+/// The blobs of the pods' image are left out of the data.
+fn load_tools(world: &World) {
+    let tools = small_image::archive_of(&small_image::layer().unwrap(), "docker.io/library/tools:1").unwrap();
+    std::fs::write(world.host(0).srv_path().join("tools.tar"), tools).unwrap();
+    sh(world, 0, "skein image load /srv/tools.tar");
+}
+
+fn jane_pulls_her_image(world: &World, index: usize, layer: &str) {
+    jane_logs_in(world, index);
+
+    let pull = "skopeo --insecure-policy copy -q --src-creds jane:example-password docker://registry.skein:5000/jane/note:1";
+    let file = sh(world, index, &format!("{pull} dir:/srv/note && tar -xzOf /srv/note/{layer} f"));
+    assert_eq!(file, "built-here\n");
 }
 
 fn jane_logs_in(world: &World, index: usize) {

@@ -4,6 +4,10 @@
 
 #[path = "upgrade/credentials.rs"]
 mod credentials;
+#[path = "upgrade/from_469c8bf.rs"]
+mod from_469c8bf;
+#[path = "upgrade/release.rs"]
+mod release;
 #[path = "upgrade/stateful.rs"]
 mod stateful;
 
@@ -22,11 +26,8 @@ use crate::leaks::traces;
 use crate::released::holds;
 use crate::server_side_apply;
 use crate::world::{World, app, pod};
+use release::{FIRST, Release, SECOND, THIRD};
 
-/// Cluster version 3. It has no Jobs, StatefulSets, `skein run` or `skein upgrade`, and takes a node without an agent for dead.
-const FIRST: &str = "1b41fc6";
-/// Cluster version 4.
-const SECOND: &str = "ab0409d";
 /// Each host's own file, which an upgrade replaces.
 const INSTALLED: &str = "/srv/bin/skein";
 /// Where hosts see the two binaries that can be installed.
@@ -37,9 +38,10 @@ const HOSTS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A cluster whose machines have the release installed.
-fn released(release: &str) -> World {
-    let source = images::cache().join("released").join(release).join("skein");
-    assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {release}");
+fn released(release: Release) -> World {
+    let commit = release.commit;
+    let source = images::cache().join("released").join(commit).join("skein");
+    assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
     let directory =
         PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}", std::process::id()));
     let mut config = BedConfig::new("upgrade", HOSTS, directory);
@@ -53,6 +55,7 @@ fn released(release: &str) -> World {
     }
     (0..HOSTS).for_each(|index| world.until_told_nothing(index));
     world.unite();
+    assert_eq!(world.status(0).unwrap()["version"]["cluster"], release.cluster_version);
     world
 }
 
@@ -83,6 +86,21 @@ fn upgrade(world: &World, index: usize, slow: bool) {
     world.until("all are alive, and there is no note about voters", || {
         (0..HOSTS).filter_map(|index| world.status(index)).filter(is_whole).count() == HOSTS
     });
+}
+
+fn until_version_is_raised(world: &World) {
+    let newest = raft_store::Supported::OURS.newest.0;
+    world.until("the cluster version is raised", || {
+        (0..HOSTS)
+            .all(|index| world.status(index).is_some_and(|status| status["version"]["cluster"] == newest))
+    });
+}
+
+fn upgrade_by_own_command(world: &World) {
+    world.run(0, &["strip", "-o", "/srv/new", NEW]);
+    let upgrade = world.host(0).command([INSTALLED, "upgrade", "/srv/new"]);
+    let output = upgrade.limit(Duration::from_secs(400)).ok().unwrap();
+    assert_eq!(output.matches(": upgraded\n").count(), HOSTS, "{output}");
 }
 
 /// Waits until the voters have probed a node whose agent is down, and found the node itself alive.
@@ -260,7 +278,7 @@ fn write_through_all(world: &World, round: usize) {
 }
 
 /// Upgrades all machines, the leader first, and looks at everything after each.
-fn upgrade_all(world: &World, release: &str, pods_before: &[Value]) {
+fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let pids_before = pids(world);
     let version = |index: usize| world.status(index).map(|status| status["version"]["cluster"].clone());
     let (old, newest) = (version(0), Some(json!(raft_store::Supported::OURS.newest.0)));
@@ -274,8 +292,7 @@ fn upgrade_all(world: &World, release: &str, pods_before: &[Value]) {
         write_through_all(world, round);
         assert_eq!(pids(world), pids_before, "round {round}");
         world.until("each node shows its own build", || {
-            builds(world, index).iter().filter(|build| *build == "0.1.0 <unknown>").count()
-                == HOSTS - round - 1
+            builds(world, index).iter().filter(|build| release.is_build(build)).count() == HOSTS - round - 1
         });
         if release != FIRST {
             stateful::assert_job_is_unchanged(world);
@@ -308,7 +325,7 @@ fn store_a_binding_and_a_label(world: &World) {
     assert!(world.run(0, &["skein", "get", "namespaces", "--show-labels"]).contains("pod-security"));
 }
 
-fn assert_they_take_effect(world: &World) {
+fn assert_the_upgrade_reports_them(world: &World) {
     for words in [["cluster", "status"], ["get", "events"]] {
         world.until("the upgrade reports them", || {
             let text = world.run(0, &["skein", words[0], words[1]]);
@@ -317,6 +334,9 @@ fn assert_they_take_effect(world: &World) {
                 && text.contains("Pod Security labels")
         });
     }
+}
+
+fn assert_they_are_enforced(world: &World) {
     let spec = json!({"user": "ann", "resourceAttributes": {"verb": "list", "resource": "pods", "namespace": "strict"}});
     let review =
         || world.api(1).post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &json!({"spec": spec}));
@@ -327,7 +347,7 @@ fn assert_they_take_effect(world: &World) {
 }
 
 /// Starts pods on a release, runs `upgrade`, and checks that no pod or client was affected.
-fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
+fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     let world = released(release);
     start_pods(&world);
     // The first release could not store bindings.
@@ -342,11 +362,7 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
         let world = &world;
         let requests = scope.spawn(move || ask(world, &stop));
         upgrade(world, &pods_before);
-        let newest = raft_store::Supported::OURS.newest.0;
-        world.until("the cluster version is raised", || {
-            (0..HOSTS)
-                .all(|index| world.status(index).is_some_and(|status| status["version"]["cluster"] == newest))
-        });
+        until_version_is_raised(world);
         drop(going);
         requests.join().unwrap()
     });
@@ -357,9 +373,14 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
         let said = said(&world, 0, index);
         assert!(said.iter().all(|line| line == "answered"), "{said:?}");
     }
-    // An upgrade opens no port on a further address.
+    // An upgrade neither opens nor closes a port on a further address. Before 0.2.0, only the primary one answered.
     world.run(0, &["sh", "-c", "ip addr add 10.77.0.111/24 dev eth0 && skein net check"]);
-    assert!(serves(&world, 0) && world.http("10.77.0.111:30080").is_none());
+    assert!(serves(&world, 0));
+    if release < THIRD {
+        assert!(world.http("10.77.0.111:30080").is_none());
+    } else {
+        world.until("the further address answers", || world.http("10.77.0.111:30080").is_some());
+    }
     let objects_now = objects(&world, 0);
     for object in objects_before {
         assert!(objects_now.iter().any(|now| holds(now, &object)), "{object} is lost or changed");
@@ -367,7 +388,13 @@ fn keeps_workloads(release: &str, upgrade: impl FnOnce(&World, &[Value])) {
     (0..HOSTS).for_each(|index| old_pod_ends_and_new_one_starts(&world, index, &pods_before));
     if release != FIRST {
         stateful::assert_nothing_is_lost(&world);
-        assert_they_take_effect(&world);
+        assert_they_are_enforced(&world);
+    }
+    if release == SECOND {
+        assert_the_upgrade_reports_them(&world);
+    } else {
+        let status = world.run(0, &["skein", "cluster", "status"]);
+        assert!(!status.contains("took effect"), "{status}");
     }
 }
 
@@ -414,8 +441,7 @@ fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
     assert!(world.fails(0, &["skein", "logs", "--split-streams", "old"]).contains("upgraded"));
     assert!(world.fails(0, &["skein", "cp", "old:/data/f", "-"]).contains("upgraded"));
     (1..HOSTS).for_each(|index| upgrade(world, index, false));
-    let newest = raft_store::Supported::OURS.newest.0;
-    world.until("the cluster version is raised", || world.status(0).unwrap()["version"]["cluster"] == newest);
+    until_version_is_raised(world);
     assert_eq!(
         sh("skein cp ended:/own .; for c in old ended; do skein cp $c:/data/f - | tar xO; done"),
         "one\none\n"
@@ -446,9 +472,7 @@ fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
     };
     assert!(apply().unwrap_err().to_string().contains("until every node is upgraded"));
     (1..HOSTS).for_each(|index| upgrade(&world, index, false));
-    world.until("the version is raised", || {
-        world.status(0).is_some_and(|status| status["version"]["cluster"] == 5)
-    });
+    until_version_is_raised(&world);
     assert!(apply().unwrap_err().to_string().contains("before-first-apply"));
     world.write_kubeconfig();
     server_side_apply::assert_migrates(&world, "by-kubectl", "kubectl --kubeconfig /srv/kubeconfig");
@@ -457,12 +481,7 @@ fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
 
 #[test]
 fn from_ab0409d_its_own_upgrade_command_installs_this_build() {
-    keeps_workloads(SECOND, |world, _| {
-        world.run(0, &["strip", "-o", "/srv/new", NEW]);
-        let upgrade = world.host(0).command([INSTALLED, "upgrade", "/srv/new"]);
-        let output = upgrade.limit(Duration::from_secs(400)).ok().unwrap();
-        assert_eq!(output.matches(": upgraded\n").count(), HOSTS, "{output}");
-    });
+    keeps_workloads(SECOND, |world, _| upgrade_by_own_command(world));
 }
 
 #[test]
@@ -475,7 +494,7 @@ fn from_ab0409d_a_node_is_upgraded_and_rolled_back() {
     upgrades_one_node_and_rolls_back(SECOND);
 }
 
-fn upgrades_one_node_and_rolls_back(release: &str) {
+fn upgrades_one_node_and_rolls_back(release: Release) {
     let world = released(release);
     start_pods(&world);
     let (before, index) = (pods(&world, 0), (leader(&world) + 1) % HOSTS);

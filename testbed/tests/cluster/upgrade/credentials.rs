@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::{HOSTS, released, upgrade};
+use super::release::Release;
+use super::{HOSTS, released, until_version_is_raised, upgrade};
 
-pub fn kubeconfigs_work_until_revoked(release: &str) {
+pub fn kubeconfigs_work_until_revoked(release: Release) {
     let world = released(release);
     let run = |line: &str| world.run(0, &["sh", "-ec", line]);
     let fails = |line: &str| world.fails(0, &["sh", "-ec", line]);
@@ -18,9 +19,7 @@ pub fn kubeconfigs_work_until_revoked(release: &str) {
         assert!(fails(line).contains("need cluster version 5"), "{line}");
     }
     (1..HOSTS).for_each(|index| upgrade(&world, index, false));
-    world.until("the version is raised", || {
-        world.status(0).is_some_and(|status| status["version"]["cluster"] == 5)
-    });
+    until_version_is_raised(&world);
     run("skein kubeconfig >/srv/new; skein --kubeconfig /srv/mixed get nodes");
     let listed = run("skein credential ls");
     assert!(listed.contains("legacy") && listed.lines().count() == 3, "{listed}");

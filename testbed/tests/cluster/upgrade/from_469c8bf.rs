@@ -1,0 +1,97 @@
+//! Upgrades from 0.2.0, whose features must keep working while the nodes run different versions.
+
+use serde_json::json;
+
+use super::release::THIRD;
+use super::{
+    HOSTS, keeps_workloads, released, until_version_is_raised, upgrade, upgrade_all, upgrade_by_own_command,
+    upgrades_one_node_and_rolls_back,
+};
+use crate::services::sh;
+use crate::world::World;
+
+#[test]
+fn nodes_are_upgraded_one_by_one_and_no_pod_or_client_notices() {
+    keeps_workloads(THIRD, |world, pods| upgrade_all(world, THIRD, pods));
+}
+
+#[test]
+fn its_own_upgrade_command_installs_this_build() {
+    keeps_workloads(THIRD, |world, _| upgrade_by_own_command(world));
+}
+
+#[test]
+fn a_node_is_upgraded_and_rolled_back() {
+    upgrades_one_node_and_rolls_back(THIRD);
+}
+
+#[test]
+fn credentials_and_custom_resources_work_on_every_node_throughout() {
+    let world = &released(THIRD);
+    sh(world, 0, "skein kubeconfig >/srv/old");
+    define_widgets(world);
+
+    for index in 0..HOSTS {
+        upgrade(world, index, false);
+        sh(world, 0, "skein kubeconfig --ttl 1h >/srv/new");
+
+        for through in 0..HOSTS {
+            let size = index * HOSTS + through + 1;
+            assert_widget_is_applied(world, through, size);
+            assert_kubeconfigs_work(world, through);
+        }
+    }
+
+    until_version_is_raised(world);
+    assert_widget_is_applied(world, 0, 100);
+    assert_kubeconfigs_work(world, 0);
+}
+
+fn define_widgets(world: &World) {
+    let spec = json!({
+        "type": "object",
+        "properties": {"size": {"type": "integer"}},
+        "x-kubernetes-validations": [{"rule": "self.size > 0"}],
+    });
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": "widgets.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"kind": "Widget", "plural": "widgets"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    world.apply(0, &definition);
+
+    for index in 0..HOSTS {
+        world.until("widgets are served", || world.api(index).get("/apis/example.com/v1/widgets").is_ok());
+    }
+}
+
+/// Applies a Widget server-side through one node, which must also enforce its rule and its field's owner.
+fn assert_widget_is_applied(world: &World, through: usize, size: usize) {
+    let apply = |manager: &str, size: usize| {
+        let path = format!("/apis/example.com/v1/namespaces/default/widgets/one?fieldManager={manager}");
+        let widget = json!({"apiVersion": "example.com/v1", "kind": "Widget", "spec": {"size": size}});
+        world.api(through).ask("PATCH", &path, "application/apply-patch+yaml", &widget.to_string())
+    };
+
+    apply("owner", size).unwrap();
+    assert_eq!(world.get((through + 1) % HOSTS, "widget", "one")["spec"]["size"], size);
+
+    let invalid = apply("owner", 0).unwrap_err().to_string();
+    assert!(invalid.contains("self.size > 0"), "{invalid}");
+    let conflict = apply("other", size + 1).unwrap_err().to_string();
+    assert!(conflict.contains("conflict"), "{conflict}");
+}
+
+fn assert_kubeconfigs_work(world: &World, through: usize) {
+    let server = format!("https://{}:6443", world.host(through).address());
+    for file in ["/srv/old", "/srv/new"] {
+        world.run(0, &["kubectl", "--kubeconfig", file, "--server", &server, "get", "nodes"]);
+    }
+}

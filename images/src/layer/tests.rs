@@ -4,8 +4,15 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::*;
 
+/// Gives an entry to the user who runs the test, so that unpacking it needs no root.
+fn own(mut header: tar::Header) -> tar::Header {
+    header.set_uid(nix::unistd::geteuid().as_raw().into());
+    header.set_gid(nix::unistd::getegid().as_raw().into());
+    header
+}
+
 fn file(archive: &mut tar::Builder<Vec<u8>>, path: &str) {
-    let mut header = tar::Header::new_gnu();
+    let mut header = own(tar::Header::new_gnu());
     header.set_size(4);
     header.set_mode(0o644);
     archive.append_data(&mut header, path, b"text".as_slice()).unwrap();
@@ -16,7 +23,7 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
     for kind in [EntryType::GNULongName, EntryType::GNULongLink, EntryType::XHeader] {
         let mut archive = tar::Builder::new(Vec::new());
         file(&mut archive, "etc/first");
-        let mut header = tar::Header::new_gnu();
+        let mut header = own(tar::Header::new_gnu());
         header.set_entry_type(kind);
         header.set_size(2 << 20);
         header.set_cksum();
@@ -33,7 +40,7 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
 fn data_before_an_entry_is_not_part_of_its_name() {
     let mut archive = tar::Builder::new(Vec::new());
     // A directory entry that declares data, which directories normally do not have.
-    let mut header = tar::Header::new_gnu();
+    let mut header = own(tar::Header::new_gnu());
     header.set_entry_type(EntryType::Directory);
     header.set_size(3 << 20);
     header.set_mode(0o755);
@@ -60,7 +67,7 @@ fn what_aufs_kept_for_itself_is_left_out() {
 #[test]
 fn directories_of_the_oldest_archives_are_known_by_their_names() {
     let mut archive = tar::Builder::new(Vec::new());
-    let mut header = tar::Header::new_old();
+    let mut header = own(tar::Header::new_old());
     header.as_old_mut().name[..4].copy_from_slice(b"etc/");
     header.as_old_mut().linkflag = [0];
     header.set_mode(0o700);
@@ -90,7 +97,7 @@ fn an_archive_may_end_without_padding_but_not_within_data_or_a_header() {
 #[test]
 fn hard_links_to_devices_are_left_out_like_the_devices() {
     let mut archive = tar::Builder::new(Vec::new());
-    let mut header = tar::Header::new_gnu();
+    let mut header = own(tar::Header::new_gnu());
     header.set_size(0);
     header.set_mode(0o666);
     header.set_entry_type(EntryType::Char);

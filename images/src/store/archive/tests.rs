@@ -35,6 +35,9 @@ impl Tar {
             let mut header = Header::new_gnu();
             header.set_entry_type(*kind);
             header.set_mode(0o644);
+            // Unpacking a file of another user needs root.
+            header.set_uid(nix::unistd::geteuid().as_raw().into());
+            header.set_gid(nix::unistd::getegid().as_raw().into());
             if *kind == EntryType::Symlink {
                 header.set_size(0);
                 tar.append_link(&mut header, path, std::str::from_utf8(bytes).unwrap()).unwrap();

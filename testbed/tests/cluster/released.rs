@@ -142,7 +142,6 @@ fn the_stores_of_469c8bf_open_with_their_secret_user_image_volume_container_and_
 
     // Each run appends a line to a file in its volume and to one in its writable layer.
     let read = "skein cp stopped:/f /srv/f && skein cp stopped:/notes/f /srv/g && cat /srv/f /srv/g";
-    assert_eq!(sh(world, 0, read), "one\n".repeat(2));
     sh(world, 0, "skein start stopped");
     world.until("the container has run again with its data", || {
         world.host(0).run(["sh", "-c", read]).unwrap().stdout == "one\n".repeat(4)

@@ -21,11 +21,12 @@ step "set-up"
 scripts/setup/test.sh
 
 step "unit tests, simulator and repository conventions"
+# Unit tests that need root say so in their names, and run in `make test`.
 targets=(--locked --workspace --lib --bins --test sim --test tidy)
 if command -v cargo-nextest >/dev/null; then
-    cargo nextest run "${targets[@]}" --status-level slow "$@"
+    cargo nextest run "${targets[@]}" --status-level slow "$@" -- --skip _needs_root
 else
-    cargo test "${targets[@]}" --no-fail-fast --quiet "$@"
+    cargo test "${targets[@]}" --no-fail-fast --quiet "$@" -- --skip _needs_root
 fi
 
 step "passed"

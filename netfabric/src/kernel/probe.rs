@@ -76,7 +76,7 @@ mod tests {
     /// Needs root, like all tests that use the kernel.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a namespace belongs to a thread")]
-    fn an_unsupported_interface_kind_is_reported_as_unsupported() {
+    fn an_unsupported_interface_kind_is_reported_as_unsupported_needs_root() {
         let asked = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             links::create(&Routing::open().unwrap(), "skx0", "no-such-kind").unwrap_err()

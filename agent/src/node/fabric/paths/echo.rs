@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_accepts_the_checksum_and_replies() {
+    fn the_kernel_accepts_the_checksum_and_replies_needs_root() {
         for _ in 0..20 {
             let echo = Echo::send([Ipv4Addr::LOCALHOST].into_iter()).unwrap();
             echo.socket.set_nonblocking(false).unwrap();

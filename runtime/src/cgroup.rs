@@ -5,10 +5,11 @@
 
 mod devices;
 mod usage;
+mod version;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use nix::unistd::Pid;
 use crate::ids::{ContainerName, PodUid};
 pub(crate) use devices::DeviceFilter;
 pub use usage::{Counters, Process, Usage};
+pub use version::CgroupVersion;
 
 const KILL_ROUNDS: u32 = 400;
 const KILL_PAUSE: Duration = Duration::from_millis(5);
@@ -31,6 +33,14 @@ const OTHERS: [&str; 7] = ["blkio", "devices", "freezer", "hugetlb", "net_cls", 
 pub enum CgroupError {
     #[error("cannot pause the container: one of its processes is blocked in the kernel")]
     Restless,
+    #[error(
+        "cannot pause the container: the kernel's cgroup freezer is not mounted at /sys/fs/cgroup/freezer"
+    )]
+    NoFreezer,
+    #[error(
+        "cannot pause the container: its cgroup {0} does not exist; if the agent's --cgroup-parent has changed, restart the container"
+    )]
+    NoCgroup(String),
     #[error("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup")]
     NotMounted,
     #[error("the cgroup parent {0:?} must be an absolute path of plain names such as /skein")]
@@ -63,23 +73,26 @@ struct Hierarchy {
 
 impl Cgroups {
     pub fn detect(parent: &str) -> Result<Self, CgroupError> {
+        let version = CgroupVersion::of_host().ok_or(CgroupError::NotMounted)?;
         let table = fs::read("/proc/thread-self/mountinfo").map_err(CgroupError::MountTable)?;
-        Self::from_mount_table(parent, &String::from_utf8_lossy(&table))
+
+        Self::from_mount_table(parent, version, &String::from_utf8_lossy(&table))
     }
 
-    fn from_mount_table(parent: &str, table: &str) -> Result<Self, CgroupError> {
+    fn from_mount_table(parent: &str, version: CgroupVersion, table: &str) -> Result<Self, CgroupError> {
         let plain = |name: &str| !name.is_empty() && !name.starts_with('.');
         if !parent.strip_prefix('/').is_some_and(|rest| rest.split('/').all(plain)) {
             return Err(CgroupError::BadParent(parent.to_owned()));
         }
-        let mounts = table.lines().filter_map(parse_mount);
-        let (v1, v2): (Vec<_>, Vec<_>) = mounts.partition(|(kind, _)| kind == "cgroup");
-        let unified = v1.is_empty();
-        let hierarchies: Vec<_> = v1.into_iter().chain(v2).map(|(_, hierarchy)| hierarchy).collect();
-        if hierarchies.is_empty() {
-            return Err(CgroupError::NotMounted);
-        }
-        Ok(Self { hierarchies, unified, parent: parent.to_owned() })
+
+        let hierarchies = match version {
+            CgroupVersion::V1 => v1_hierarchies(table)?,
+            CgroupVersion::V2 => {
+                vec![Hierarchy { mount: version::ROOT.into(), controllers: Vec::new(), tracks: true }]
+            }
+        };
+
+        Ok(Self { hierarchies, unified: version == CgroupVersion::V2, parent: parent.to_owned() })
     }
 
     /// A container's cgroup path, in the form of `linux.cgroupsPath`.
@@ -249,18 +262,30 @@ impl Cgroups {
         self.set_frozen(&format!("{}/pod{uid}", self.parent), frozen).map(drop)
     }
 
-    /// Freezes a container and returns once all its processes have stopped; or thaws it.
-    pub fn freeze(&self, uid: &PodUid, name: &ContainerName, frozen: bool) -> Result<(), CgroupError> {
+    /// Freezes a container. It succeeds only once the kernel reports that all its processes have stopped.
+    pub fn freeze(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
+        if !self.can_freeze() {
+            return Err(CgroupError::NoFreezer);
+        }
+
+        let path = self.container(uid, name);
         let (state, still) =
             if self.unified { ("cgroup.events", "frozen 1") } else { ("freezer.state", "FROZEN") };
         for _ in 0..KILL_ROUNDS {
-            let Some(directory) = self.set_frozen(&self.container(uid, name), frozen)? else { return Ok(()) };
-            if !frozen || fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still)) {
+            let Some(directory) = self.set_frozen(&path, true)? else {
+                return Err(CgroupError::NoCgroup(path));
+            };
+            if fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still)) {
                 return Ok(());
             }
             std::thread::sleep(KILL_PAUSE);
         }
         Err(CgroupError::Restless)
+    }
+
+    /// Thaws a container. It is not an error if it has no cgroup.
+    pub fn thaw(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
+        self.set_frozen(&self.container(uid, name), false).map(drop)
     }
 
     /// Returns the cgroup's directory in the freezer hierarchy, if it exists.
@@ -336,6 +361,17 @@ fn below(mount: &Path, path: &str) -> PathBuf {
     mount.join(path.trim_start_matches('/'))
 }
 
+/// All hierarchies of a v1 host, including the v2 one in which systemd tracks processes on a hybrid host.
+fn v1_hierarchies(table: &str) -> Result<Vec<Hierarchy>, CgroupError> {
+    let mounts = table.lines().filter_map(parse_mount);
+    let (v1, v2): (Vec<_>, Vec<_>) = mounts.partition(|(kind, _)| kind == "cgroup");
+    if v1.is_empty() {
+        return Err(CgroupError::NotMounted);
+    }
+
+    Ok(v1.into_iter().chain(v2).map(|(_, hierarchy)| hierarchy).collect())
+}
+
 fn parse_mount(line: &str) -> Option<(String, Hierarchy)> {
     let (mount, file_system) = line.split_once(" - ")?;
     let mount = mount.split(' ').nth(4)?;
@@ -405,8 +441,12 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
     Ok(found)
 }
 
+/// Does nothing if the cgroup is gone, or if the kernel has no such file.
 fn write(path: &Path, text: &str) -> Result<(), CgroupError> {
-    match fs::write(path, text) {
+    // With O_CREAT, a missing file would be reported as EACCES.
+    let file = fs::File::options().write(true).open(path);
+
+    match file.and_then(|mut file| file.write_all(text.as_bytes())) {
         Err(error) if is_gone(&error) => Ok(()),
         done => done.map_err(|source| CgroupError::Io { path: path.to_owned(), source }),
     }
@@ -435,26 +475,46 @@ mod tests {
 33 20 0:29 / / rw,relatime - ext4 /dev/vda rw";
     const V2: &str = "32 20 0:28 / /sys/fs/cgroup rw,relatime - cgroup2 cgroup2 rw,nsdelegate";
 
-    fn oom_file(table: &str) -> PathBuf {
-        let cgroups = Cgroups::from_mount_table("/skein", table).unwrap();
+    fn oom_file(version: CgroupVersion, table: &str) -> PathBuf {
+        let cgroups = Cgroups::from_mount_table("/skein", version, table).unwrap();
         cgroups.oom_file(&PodUid::new("u").unwrap(), &ContainerName::new("c").unwrap()).unwrap()
     }
 
     #[test]
     fn hybrid_counts_as_v1() {
-        let file = oom_file(HYBRID);
+        let file = oom_file(CgroupVersion::V1, HYBRID);
         assert_eq!(file, PathBuf::from("/sys/fs/cgroup/memory/skein/podu/c/memory.oom_control"));
     }
 
     #[test]
     fn unified_is_one_directory() {
-        assert_eq!(oom_file(V2), PathBuf::from("/sys/fs/cgroup/skein/podu/c/memory.events"));
+        let file = oom_file(CgroupVersion::V2, V2);
+        assert_eq!(file, PathBuf::from("/sys/fs/cgroup/skein/podu/c/memory.events"));
+    }
+
+    #[test]
+    fn other_mounts_do_not_affect_a_v2_host() {
+        let table = format!(
+            "31 20 0:28 / /run/other rw - cgroup2 none rw\n{V2}\n40 32 0:40 / /sys/fs/cgroup/net_cls rw - cgroup x rw,net_cls"
+        );
+
+        assert_eq!(oom_file(CgroupVersion::V2, &table), oom_file(CgroupVersion::V2, V2));
+    }
+
+    #[test]
+    fn freezing_fails_without_a_freezer() {
+        let memory_only = HYBRID.lines().next().unwrap();
+        let cgroups = Cgroups::from_mount_table("/skein", CgroupVersion::V1, memory_only).unwrap();
+
+        let frozen = cgroups.freeze(&PodUid::new("u").unwrap(), &ContainerName::new("c").unwrap());
+
+        assert!(matches!(frozen, Err(CgroupError::NoFreezer)), "{frozen:?}");
     }
 
     #[test]
     fn a_parent_cannot_leave_the_hierarchy() {
         for parent in ["", "/", "skein", "/../x", "/a//b", "/a/.."] {
-            let refused = Cgroups::from_mount_table(parent, HYBRID);
+            let refused = Cgroups::from_mount_table(parent, CgroupVersion::V1, HYBRID);
             assert!(matches!(refused, Err(CgroupError::BadParent(_))), "{parent}");
         }
     }

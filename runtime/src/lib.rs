@@ -22,7 +22,7 @@ mod paths;
 mod sys;
 
 pub use bundle::BundleError;
-pub use cgroup::{CgroupError, Counters, Process, Usage};
+pub use cgroup::{CgroupError, CgroupVersion, Counters, Process, Usage};
 pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{

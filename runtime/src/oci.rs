@@ -20,11 +20,11 @@ use libcontainer::oci_spec::runtime::{Process, Spec};
 use libcontainer::signal::Signal;
 use libcontainer::syscall::syscall::SyscallType;
 use nix::sys::stat::{SFlag, fstat};
-use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use serde_json::{Value, json};
 
 use images::files;
 
+use crate::cgroup::CgroupVersion;
 use args::{Command, Invocation, RuntimeFiles};
 use executor::OurExecutor;
 
@@ -161,7 +161,7 @@ fn exec(root: &Path, id: &str, process_file: &Path, files: &RuntimeFiles) -> Res
 /// On cgroup v2, the nested cgroup that the container's first process has moved to, as systemd and Docker do. Their
 /// container's own cgroup enables controllers for its children, and then cannot hold processes.
 fn nested_cgroup(container: &Container, spec: &Spec) -> Option<String> {
-    if statfs("/sys/fs/cgroup").ok()?.filesystem_type() != CGROUP2_SUPER_MAGIC {
+    if CgroupVersion::of_host()? != CgroupVersion::V2 {
         return None;
     }
     let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", container.pid()?)).ok()?;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::typed::{PersistentVolume, Pod};
 use netfabric::{Fabric, FabricConfig};
 use nix::sys::statfs::{NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
+use runtime::CgroupVersion;
 
 use super::{Finding, overlayfs};
 use crate::clock::{self, blocking};
@@ -34,7 +35,7 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     let found = blocking(move || {
         let release = read("/proc/sys/kernel/osrelease");
         [
-            ("kernel", kernel(release.trim(), Path::new("/sys/fs/cgroup/cgroup.controllers").exists())),
+            ("kernel", kernel(release.trim(), CgroupVersion::of_host() == Some(CgroupVersion::V2))),
             ("modules", network.and_then(|()| overlay_module())),
             ("cgroups", cgroups()),
             ("disk", disk(&data)),
@@ -138,13 +139,10 @@ fn overlay_module() -> CheckResult {
 }
 
 fn cgroups() -> CheckResult {
-    let unified = read("/sys/fs/cgroup/cgroup.controllers");
-    let has = |name: &str| {
-        unified.split_whitespace().any(|one| one == name)
-            || Path::new(&format!("/sys/fs/cgroup/{name}/tasks")).exists()
-    };
-    match ["cpu", "memory", "pids"].into_iter().find(|name| !has(name)) {
-        None => Ok(format!("version {}, with cpu, memory and pids", if unified.is_empty() { 1 } else { 2 })),
+    let version = CgroupVersion::of_host().ok_or_else(|| runtime::CgroupError::NotMounted.to_string())?;
+
+    match ["cpu", "memory", "pids"].into_iter().find(|name| !version.has_controller(name)) {
+        None => Ok(format!("version {}, with cpu, memory and pids", version.number())),
         Some(name) => {
             let pi = PI_COMMAND_LINES.into_iter().find(|path| Path::new(path).exists());
             Err(format!("/sys/fs/cgroup has no {name} controller: {}", enabling(name, pi)))

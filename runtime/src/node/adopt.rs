@@ -44,9 +44,14 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         tracing::error!(%uid, %error, "cannot read a pod's records");
     }
     for container in pod.state().containers {
-        // The previous agent may have exited during `skein commit`, which pauses the container.
-        if let Err(error) = inner.cgroups.freeze(uid, &container.name, pod.is_paused(&container.name)) {
-            tracing::error!(%uid, %error, "cannot unpause a container");
+        // The previous agent may have exited during a pause, or during `skein commit`, which freezes the container.
+        let restored = if pod.is_paused(&container.name) {
+            pod.pause(&inner.cgroups, &container.name)
+        } else {
+            pod.resume(&inner.cgroups, &container.name)
+        };
+        if let Err(error) = restored {
+            tracing::error!(%uid, %error, "cannot pause or unpause an adopted container");
         }
     }
     let connected = connect(inner, &pod, uid).is_ok();

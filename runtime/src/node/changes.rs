@@ -10,7 +10,7 @@ use images::{Changes, Digest, files};
 use super::prepare::Record;
 use super::{Runtime, blocking};
 use crate::ids::{ContainerName, PodUid};
-use crate::state::Exit;
+use crate::state::{ContainerStatus, Exit};
 
 /// The paths that are mounted in every container.
 const MOUNTED: [&str; 6] = ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
@@ -31,22 +31,23 @@ impl Runtime {
         let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
-            let paths = pod.paths.container(&name, pod.container(&name).ok_or_else(gone)?.attempt);
+            let state = pod.container(&name).ok_or_else(gone)?;
+            let paths = pod.paths.container(&name, state.attempt);
             let record = files::read_json::<Record>(&paths.record())?
                 .filter(|_| paths.upper().is_dir())
                 .ok_or_else(gone)?;
             let (layers, _) = inner.images.unpacked(&record.image).map_err(io::Error::other)?;
             let mounts = [record.mounts, MOUNTED.map(String::from).into()].concat();
-            let freeze = |frozen| {
-                if pause && !pod.is_paused(&name) {
-                    inner.cgroups.freeze(&uid, &name, frozen).map_err(io::Error::other)
-                } else {
-                    Ok(())
-                }
-            };
-            let read = freeze(true)
-                .and_then(|()| read(record.image, &Changes::of(&layers, &paths.upper(), &mounts)?));
-            freeze(false).and(read)
+            let read_changes = || read(record.image, &Changes::of(&layers, &paths.upper(), &mounts)?);
+
+            let is_running = matches!(state.status, ContainerStatus::Running(_)) && !pod.is_paused(&name);
+            if !pause || !is_running {
+                return read_changes();
+            }
+
+            let frozen = inner.cgroups.freeze(&uid, &name).map_err(io::Error::other);
+            let result = frozen.and_then(|()| read_changes());
+            inner.cgroups.thaw(&uid, &name).map_err(io::Error::other).and(result)
         })
         .await
     }

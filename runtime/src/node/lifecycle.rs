@@ -17,6 +17,7 @@ use super::exec::write_process;
 use super::pod::Pod;
 use super::prepare::{self, PrepareError};
 use super::{ExecError, Inner, Runtime, blocking};
+use crate::cgroup::Cgroups;
 use crate::clock;
 use crate::ids::{ContainerName, PodUid};
 use crate::shim::protocol::{Call, DETACHED_SESSION, Refusal};
@@ -38,6 +39,22 @@ impl Pod {
 
     pub(super) fn is_paused(&self, name: &ContainerName) -> bool {
         self.pause_marker(name).exists()
+    }
+
+    /// If the container cannot be frozen, it keeps running and does not count as paused. Blocks.
+    pub(super) fn pause(&self, cgroups: &Cgroups, name: &ContainerName) -> io::Result<()> {
+        files::replace(&self.pause_marker(name), b"", 0o600)?;
+
+        if let Err(error) = cgroups.freeze(&self.spec().uid, name) {
+            self.resume(cgroups, name)?;
+            return Err(io::Error::other(error));
+        }
+        Ok(())
+    }
+
+    pub(super) fn resume(&self, cgroups: &Cgroups, name: &ContainerName) -> io::Result<()> {
+        cgroups.thaw(&self.spec().uid, name).map_err(io::Error::other)?;
+        files::remove_file(&self.pause_marker(name))
     }
 }
 
@@ -65,17 +82,17 @@ impl Runtime {
 
     /// Freezes or thaws a container's processes. The next agent leaves a paused container frozen.
     pub async fn set_paused(&self, uid: &PodUid, name: &ContainerName, paused: bool) -> io::Result<()> {
-        let Some(pod) = self.inner.find(uid) else { return Ok(()) };
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        let pod = match self.inner.find(uid) {
+            Some(pod) => pod,
+            None if paused => return Err(io::Error::other("cannot pause the container: it is not running")),
+            None => return Ok(()),
+        };
+        let inner = Arc::clone(&self.inner);
+        let name = name.clone();
+
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
-            let freeze = |frozen| inner.cgroups.freeze(&uid, &name, frozen).map_err(io::Error::other);
-            let resume = || freeze(false).and_then(|()| files::remove_file(&pod.pause_marker(&name)));
-            if !paused {
-                return resume();
-            }
-            files::replace(&pod.pause_marker(&name), b"", 0o600)?;
-            freeze(true).or_else(|error| resume().and(Err(error)))
+            if paused { pod.pause(&inner.cgroups, &name) } else { pod.resume(&inner.cgroups, &name) }
         })
         .await
     }

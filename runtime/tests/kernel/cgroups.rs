@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use runtime::spec::ContainerSpec;
+use nix::mount::{MsFlags, mount};
+use runtime::ids::PodUid;
+use runtime::spec::{ContainerSpec, PodSpec};
 
 use crate::harness::{container, on_host, on_v2_host};
 
@@ -57,5 +59,40 @@ fn exec_works_after_a_container_has_enabled_v2_controllers_for_its_children() {
         assert!(!host.dir.join("run/pods/p1/oci/main-0").exists(), "the OCI runtime has deleted it");
         let (log, _) = host.output("p2", |_| {}, "mkdir /sys/fs/cgroup/nested").await;
         assert!(log.contains("Read-only file system"), "{log}");
+    });
+}
+
+#[test]
+fn a_v1_hierarchy_on_a_v2_host_does_not_affect_starting_and_pausing() {
+    on_v2_host(async |host| {
+        // A hierarchy without controllers takes none away from the machine.
+        let extra = host.tmpfs("v1");
+        mount(Some("extra"), &extra, Some("cgroup"), MsFlags::empty(), Some("none,name=systemd")).unwrap();
+        host.kill_agent();
+        host.open().await.unwrap();
+
+        let uid = host.pod("p1").await;
+        host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+        host.runtime().set_paused(&uid, &container("main"), true).await.unwrap();
+
+        let events = format!("/sys/fs/cgroup{}/podp1/main/cgroup.events", host.config.cgroup_parent);
+        assert!(std::fs::read_to_string(events).unwrap().contains("frozen 1"));
+    });
+}
+
+#[test]
+fn pausing_fails_if_there_is_nothing_to_freeze() {
+    on_host(async |host| {
+        let uid = PodUid::new("p1").unwrap();
+        let name = container("main");
+        assert!(host.runtime().set_paused(&uid, &name, true).await.is_err(), "an unknown pod");
+
+        // A container that is only created has no cgroup.
+        let pod = PodSpec::new(uid.clone(), "default", "p1");
+        host.runtime().create_container(pod, host.shell("main", "true")).await.unwrap();
+        let error = host.runtime().set_paused(&uid, &name, true).await.unwrap_err();
+
+        assert!(error.to_string().contains("does not exist"), "{error}");
+        assert!(!host.runtime().is_paused(&uid, &name));
     });
 }

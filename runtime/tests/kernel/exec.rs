@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use runtime::ExecError;
 use runtime::spec::ExecSpec;
+use runtime::{CgroupVersion, ExecError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::harness::{container, on_host, until};
@@ -71,7 +71,8 @@ fn a_dropped_session_ends_its_process_and_not_the_container() {
         host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
         let name = container("main");
         let session = host.runtime().exec(&uid, &name, shell("exec sleep 77")).await.unwrap();
-        let procs = format!("/sys/fs/cgroup/pids{}/podp1/main/cgroup.procs", host.config.cgroup_parent);
+        let tree = if CgroupVersion::of_host() == Some(CgroupVersion::V1) { "/pids" } else { "" };
+        let procs = format!("/sys/fs/cgroup{tree}{}/podp1/main/cgroup.procs", host.config.cgroup_parent);
         let count = || std::fs::read_to_string(&procs).unwrap().lines().count();
         assert_eq!(count(), 2);
         drop(session);

@@ -9,13 +9,16 @@
 //! - namespaces and mounts (`unshare`, `setns`, `clone` with any CLONE_NEW flag, `mount` and its successors);
 //! - kernel administration (modules, kexec, reboot, swap, clock, raw ports, syslog, accounting, quotas);
 //! - resources that are not namespaced (keyrings, file handles, NUMA placement of other processes, VSOCK);
-//! - large attack surfaces with a history of escapes (`bpf`, `perf_event_open`, `userfaultfd`, `io_uring`),
-//!   as Docker and containerd do.
+//! - large attack surfaces with a history of escapes (`bpf`, `perf_event_open`, `userfaultfd`, `io_uring`,
+//!   AF_ALG sockets), as Docker and containerd do.
 //!
 //! `ptrace` and `process_vm_*` are allowed: debuggers need them, and they reach only processes in the same
 //! container with the same IDs. `clone3` fails with ENOSYS because a filter cannot read its flags; libc then
 //! falls back to `clone`. `ioctl(TIOCSTI)` is denied because it injects input into the caller's terminal. As
 //! in Docker, granting a capability allows the calls that need it.
+//!
+//! A filter cannot read the address family in `socketcall` on 32-bit x86 either, so libseccomp extends the rules for
+//! `socket` to every socket that is created that way. The direct 32-bit `socket` call works.
 
 use libcontainer::oci_spec::OciSpecError;
 use libcontainer::oci_spec::runtime::{
@@ -92,6 +95,7 @@ const DENIED: &[(&[Cap], &[&str])] = &[
 /// CLONE_NEWNS, NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET.
 const NAMESPACE_FLAGS: [u64; 7] =
     [0x0002_0000, 0x0200_0000, 0x0400_0000, 0x0800_0000, 0x1000_0000, 0x2000_0000, 0x4000_0000];
+const AF_ALG: u64 = 38;
 const AF_VSOCK: u64 = 40;
 const TIOCSTI: u64 = 0x5412;
 const TIOCLINUX: u64 = 0x541c;
@@ -107,7 +111,7 @@ pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSp
         rules.push(deny(&["clone3"], ENOSYS).build());
         rules.extend(NAMESPACE_FLAGS.map(|flag| deny_when("clone", 0, flag, flag)));
     }
-    rules.push(deny_when("socket", 0, 0xffff_ffff, AF_VSOCK));
+    rules.extend([AF_ALG, AF_VSOCK].map(|family| deny_when("socket", 0, 0xffff_ffff, family)));
     rules.extend([TIOCSTI, TIOCLINUX].map(|request| deny_when("ioctl", 1, 0xffff_ffff, request)));
     LinuxSeccompBuilder::default()
         .default_action(LinuxSeccompAction::ScmpActAllow)

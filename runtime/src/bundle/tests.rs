@@ -210,7 +210,7 @@ fn privileged_document() -> Value {
         "root": {"path": "/rootfs", "readonly": false},
         "process": {
             "terminal": false,
-            "user": {"uid": 0, "gid": 0, "additionalGids": [], "umask": 0o022},
+            "user": {"uid": 0, "gid": 0, "additionalGids": [0], "umask": 0o022},
             "args": ["entry", "cmd"],
             "env": ["PATH=/image", "HOSTNAME=h", "HOME=/", "A=image"],
             "cwd": "/",

@@ -52,7 +52,9 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
         (None, Some(group)) => find_group(&groups, group)?,
         (None, None) => own_gid,
     };
-    let mut all = security.supplementary_groups.clone();
+    // Otherwise a setgid program would drop the primary group, and with it any access that the group is denied.
+    let mut all = vec![gid];
+    all.extend(&security.supplementary_groups);
     for group in &security.added_groups {
         all.push(find_group(&groups, group)?);
     }

@@ -130,6 +130,42 @@ fn setuid_programs_work_in_exec_exactly_if_they_work_in_the_container() {
 }
 
 #[test]
+fn kernel_crypto_sockets_are_refused_unless_seccomp_is_unconfined() {
+    on_host(async |host| {
+        let perl = Path::new("/usr/bin/perl");
+        let mut spec = with_privileged_programs(host);
+        spec.mounts.push(Mount { read_only: true, ..host_path(perl, "/bin/perl") });
+        // AF_ALG with an invalid type: if the filter lets the call through, the kernel answers EINVAL.
+        let script = "perl -e 'socket(S, 38, 15, 0); print $! + 0'";
+
+        for (pod, is_unconfined, errno) in [("p1", false, libc::EPERM), ("p2", true, libc::EINVAL)] {
+            let uid = host.pod(pod).await;
+            spec.security.seccomp_unconfined = is_unconfined;
+            host.runtime().start_container(&uid, spec.clone()).await.unwrap();
+
+            assert_eq!(host.exec(&uid, "main", |_| {}, script).await, errno.to_string());
+        }
+    });
+}
+
+#[test]
+fn the_primary_group_is_also_a_supplementary_group() {
+    on_host(async |host| {
+        let uid = host.pod("p1").await;
+        let script = "echo $(grep Groups /proc/self/status)";
+        let mut spec = host.shell("main", &format!("{script}; exec sleep 1000"));
+        spec.security.user = Some("2000:3000".into());
+        host.runtime().start_container(&uid, spec).await.unwrap();
+
+        assert_eq!(host.until_logged(&uid, "main", "Groups").await, "Groups: 3000\n");
+        assert_eq!(host.exec(&uid, "main", |_| {}, script).await, "Groups: 3000\n");
+
+        let as_other = host.exec(&uid, "main", |exec| exec.user = Some("5:6".into()), script).await;
+        assert_eq!(as_other, "Groups: 6\n");
+    });
+}
+
+#[test]
 fn ping_works_unless_net_raw_is_dropped() {
     on_host(async |host| {
         let mut spec = with_privileged_programs(host);

@@ -6,7 +6,6 @@ mod encryption;
 mod layout;
 mod machine;
 mod managers;
-mod overlayfs;
 mod peer;
 mod ranges;
 mod tenants;

@@ -67,6 +67,8 @@ pub enum RunError {
     #[error("the container runtime cannot start: {0}")]
     Runtime(#[from] runtime::OpenError),
     #[error(transparent)]
+    UserNamespace(#[from] runtime::InUserNamespace),
+    #[error(transparent)]
     Addresses(#[from] worker::addresses::AddressError),
     #[error(transparent)]
     Advertised(#[from] advertised::AddressError),
@@ -436,8 +438,9 @@ fn own_name(config: &Config, name: Option<String>) -> Result<String, RunError> {
     Ok(config.node_name()?)
 }
 
-/// Checks the ports and the network before anything is saved, and before other nodes rely on this one.
+/// Checks the privileges, the ports and the network before anything is saved, and before other nodes rely on this one.
 async fn check_prerequisites(config: &Config) -> Result<(), RunError> {
+    runtime::check_user_namespace()?;
     drop(listen::bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), config.api_port)).await?);
     check_port(config.mesh_port).await?;
     drop(Fabric::open(FabricConfig::default()).await?);

@@ -18,8 +18,11 @@ mod bundle;
 mod cgroup;
 mod logs;
 mod node;
+mod overlay;
 mod paths;
 mod sys;
+mod thread;
+mod user_namespace;
 
 pub use bundle::BundleError;
 pub use cgroup::{CgroupError, CgroupVersion, Counters, Process, Usage};
@@ -30,4 +33,6 @@ pub use node::{
     Input, Interrupt, LogRetention, OciRuntime, OpenError, PrepareError, Runtime, Sandbox, SandboxError,
     ShimError, StartError, StopError, Terminal, VolumeError, mount_points_below,
 };
+pub use overlay::check_overlay;
 pub use sys::{terminal_size, trim_heap, use_builtin_name_services};
+pub use user_namespace::{InUserNamespace, check_user_namespace};

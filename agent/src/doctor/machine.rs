@@ -12,7 +12,7 @@ use netfabric::{Fabric, FabricConfig};
 use nix::sys::statfs::{NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use runtime::CgroupVersion;
 
-use super::{Finding, overlayfs};
+use super::Finding;
 use crate::clock::{self, blocking};
 use crate::config::Config;
 use crate::node::disks;
@@ -43,7 +43,13 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
         ]
     });
     let found = found.await.into_iter().flatten().map(|(topic, found)| Finding::of(topic, found));
+    let found = user_namespace().into_iter().chain(found);
     found.chain([firewall(config, overlay_ports).await]).chain(unreadable_tables().await).collect()
+}
+
+fn user_namespace() -> Option<Finding> {
+    let error = runtime::check_user_namespace().err()?;
+    Some(Finding::of("privileges", Err(error.to_string())))
 }
 
 async fn unreadable_tables() -> Option<Finding> {
@@ -176,9 +182,9 @@ fn disk(data: &Path) -> CheckResult {
         return Err(with_remedy("is in memory, on an overlay or on NFS".into()));
     }
     let time = sync_time(data).map_err(|error| with_remedy(format!("is not writable ({error})")))?;
-    // A missing module is reported separately.
-    if overlay_module().is_ok() {
-        overlayfs::try_in(data).map_err(|error| {
+    // A missing module and a user namespace are reported separately.
+    if overlay_module().is_ok() && runtime::check_user_namespace().is_ok() {
+        runtime::check_overlay(data).map_err(|error| {
             with_remedy(format!(
                 "cannot hold the overlay file systems of containers ({error}; ZFS needs version 2.2, and XFS needs ftype=1)"
             ))

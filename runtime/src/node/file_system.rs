@@ -21,12 +21,13 @@ use tokio::sync::watch;
 
 use super::pod::Pod;
 use super::prepare::{self, PrepareError, Record, at};
-use super::{Inner, Runtime, blocking, mounts, namespaces, nfs, volumes};
+use super::{Inner, Runtime, blocking, mounts, nfs, volumes};
 use crate::bundle::{self, BindMount};
 use crate::ids::{ContainerName, PodUid};
 use crate::spec::ContainerSpec;
 use crate::state::ContainerStatus;
 use crate::sys;
+use crate::thread::on_own_thread;
 
 /// How long an interrupted copy may take to close its files.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
@@ -109,7 +110,7 @@ impl Runtime {
             let Ok((namespace, _)) = mount_namespace(&inner, &pod, &uid, &name) else { return Ok(()) };
             // Connecting to a socket needs no writable mount.
             let tree = detached(&source, true)?;
-            namespaces::on_own_thread(|| {
+            on_own_thread(|| {
                 unshare(CloneFlags::CLONE_FS)?;
                 setns(namespace, CloneFlags::CLONE_NEWNS)?;
                 // Nothing can be mounted on a deleted file. After an interrupted attempt, there is no mount.
@@ -172,7 +173,7 @@ fn running(
     let (namespace, attempt) = mount_namespace(inner, pod, uid, name)?;
     // The copy runs on a thread of the agent.
     nfs::probe(inner, uid).map_err(at("open the container's volumes"))?;
-    let root = namespaces::on_own_thread(|| {
+    let root = on_own_thread(|| {
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
         detached(Path::new("/"), false)
@@ -202,7 +203,7 @@ fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem,
     binds.retain(|bind| bind.source.is_file());
     binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec)?);
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
-    let root = namespaces::on_own_thread(|| assemble(&paths.rootfs(), &binds, spec.security.read_only_root));
+    let root = on_own_thread(|| assemble(&paths.rootfs(), &binds, spec.security.read_only_root));
     // A missing user may be why the container does not start, and a copy may add it.
     let user =
         bundle::resolve_user(&plain, &spec.security, &image.user).map_or((0, 0), |user| (user.uid, user.gid));

@@ -9,10 +9,11 @@ use std::path::Path;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
-use super::{PrepareError, mounts, namespaces};
+use super::{PrepareError, mounts};
 use crate::bundle::{LateBind, LateMounts, Origin};
 use crate::spec::Propagation;
 use crate::sys;
+use crate::thread::on_own_thread;
 
 /// The source and target of the container's own mounts that stay on top of a volume at /dev. The console is last.
 const KEPT_IN_DEV: [(&str, &str); 4] = [
@@ -29,7 +30,7 @@ pub(super) fn attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
     }
     let trees = late.binds.iter().map(|late| clone_source(late).map_err(at(&late.bind.target)));
     let trees: Vec<OwnedFd> = trees.collect::<Result<_, _>>()?;
-    let entered = namespaces::on_own_thread(|| {
+    let entered = on_own_thread(|| {
         let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
         unshare(CloneFlags::CLONE_FS)?;
         setns(namespace, CloneFlags::CLONE_NEWNS)?;

@@ -11,10 +11,11 @@ use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use super::namespaces;
+use crate::overlay::Overlay;
 use crate::paths::ContainerPaths;
 use crate::spec::ContainerSpec;
 use crate::sys;
+use crate::thread::on_own_thread;
 use images::files;
 
 /// The kernel accepts one page of mount options.
@@ -37,24 +38,10 @@ pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &Contain
 
 fn mount_overlay(layers: &[String], paths: &ContainerPaths, spec: &ContainerSpec) -> io::Result<()> {
     let flags = if spec.security.privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
-    let lower = layers.iter().rev().map(String::as_str).collect::<Vec<_>>().join(":");
-    let (upper, work) = (paths.upper(), paths.work());
-    // The upper directory must contain whole files under their own names, because layers are built from it.
-    let options = format!(
-        "lowerdir={lower},upperdir={},workdir={},redirect_dir=off,metacopy=off",
-        upper.display(),
-        work.display()
-    );
-    let mount_with =
-        |options: &str| mount(Some("overlay"), &paths.rootfs(), Some("overlay"), flags, Some(options));
-    if spec.syncs_files {
-        return Ok(mount_with(&options)?);
-    }
-    // `volatile` skips all syncs, including the one on unmount. Kernels before 5.10 reject it.
-    match mount_with(&format!("{options},volatile")) {
-        Err(Errno::EINVAL) => Ok(mount_with(&options)?),
-        done => Ok(done?),
-    }
+    let overlay =
+        Overlay { layers, upper: &paths.upper(), work: &paths.work(), flags, syncs: spec.syncs_files };
+
+    overlay.mount(&paths.rootfs())
 }
 
 pub(super) fn tmpfs(target: &Path, options: &str) -> io::Result<()> {
@@ -129,7 +116,7 @@ pub(super) fn unmount_below(directory: &Path) -> io::Result<()> {
             let _ = make_private(outermost);
             unmount(outermost)?;
         } else {
-            namespaces::on_own_thread(|| delete_mount_point(outermost))?;
+            on_own_thread(|| delete_mount_point(outermost))?;
         }
         rest = &rest[count..];
     }

@@ -16,6 +16,7 @@ use crate::paths::Paths;
 use crate::spec::PodSpec;
 use crate::state::ContainerStatus;
 use crate::sys;
+use crate::thread::on_own_thread;
 use images::files;
 
 /// OCI type and the file's name in /proc/PID/ns (and in our run directory, followed by `ns`).
@@ -123,17 +124,4 @@ fn make(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) ->
 /// Sets a sysctl in this thread's namespaces.
 fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
     std::fs::write(Path::new("/proc/sys").join(name.replace('.', "/")), value)
-}
-
-/// Avoids the thread pool, whose threads would be reused in the wrong namespaces.
-#[expect(clippy::disallowed_methods, reason = "a namespace belongs to a thread; joined here")]
-pub(super) fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    let joined = std::thread::scope(|scope| {
-        std::thread::Builder::new()
-            .name("namespaces".into())
-            .spawn_scoped(scope, work)?
-            .join()
-            .map_err(|_| io::Error::other("a thread in another namespace panicked"))
-    });
-    joined?
 }

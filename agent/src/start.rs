@@ -3,6 +3,7 @@
 mod creation;
 mod drill;
 mod host_network;
+mod late_identity;
 mod leader;
 pub mod reset;
 pub(crate) mod restore;
@@ -106,6 +107,8 @@ pub enum RunError {
 /// The header that carries the recovery key in a restore request.
 pub const RECOVERY_KEY_HEADER: &str = "skein-recovery-key";
 
+const ALREADY_MEMBER: &str = "this machine is now a cluster member: see 'skein cluster status'";
+
 /// A command that makes this node a cluster member.
 enum SetupCommand {
     Init {
@@ -203,8 +206,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
             wait_for_setup(&config, &state, &mut pending).await?;
             pending.close();
             while let Some((_, reply)) = pending.recv().await {
-                let _ = reply
-                    .send(Err("this machine is now a cluster member: see 'skein cluster status'".into()));
+                let _ = reply.send(Err(ALREADY_MEMBER.into()));
             }
         }
     }
@@ -373,7 +375,23 @@ async fn wait_for_setup(
     pending: &mut mpsc::Receiver<SetupRequest>,
 ) -> Result<(), RunError> {
     loop {
-        let Some((command, reply)) = pending.recv().await else { return std::future::pending().await };
+        let request = tokio::select! {
+            Some(request) = pending.recv() => Some(request),
+            () = late_identity::wait(&config.data) => None,
+        };
+
+        // Also checked for a command, because a failed one deletes the identity in the data directory.
+        if late_identity::exists(&config.data) {
+            info!(data = %config.data.display(), "the data directory now belongs to a cluster member: restarting");
+            state.set(Phase::Starting);
+            if let Some((_, reply)) = request {
+                let _ = reply.send(Err(ALREADY_MEMBER.into()));
+            }
+            restart::restart_soon(|| {});
+            return std::future::pending().await;
+        }
+
+        let Some((command, reply)) = request else { continue };
         match attempt(config, command).await {
             Ok((server, answer)) => {
                 // Before the reply, because the client's next request follows at once.

@@ -83,6 +83,8 @@ mod fencing;
 mod getting_started;
 #[path = "cluster/healing.rs"]
 mod healing;
+#[path = "cluster/host_setup.rs"]
+mod host_setup;
 #[path = "cluster/image_commands.rs"]
 mod image_commands;
 #[path = "cluster/image_replication.rs"]

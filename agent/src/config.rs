@@ -38,6 +38,8 @@ pub struct Config {
     pub cgroup_parent: String,
     /// The PID limit of new pods: none if not positive, and derived from the kernel's limits if absent.
     pub pod_max_pids: Option<i64>,
+    /// Whether an OOM kill spares the other processes of a pod's container, as it always does on cgroup v1.
+    pub single_process_oom_kill: bool,
     /// Whether pods are evicted for `ephemeral-storage` limits and under disk pressure.
     pub evicts_for_storage: bool,
     /// How long the logs of deleted pods are kept.
@@ -74,6 +76,7 @@ impl Default for Config {
             checksum_offload: ChecksumOffload::Auto,
             cgroup_parent: "/skein".into(),
             pod_max_pids: None,
+            single_process_oom_kill: false,
             evicts_for_storage: true,
             keep_deleted_logs: Duration::from_secs(24 * 3600),
             limits_clients: true,

@@ -2,6 +2,7 @@
 //!
 //! Checks test actual behaviour instead of reading settings, and leave nothing behind.
 
+mod apparmor;
 mod encryption;
 mod layout;
 mod machine;
@@ -196,6 +197,7 @@ pub(crate) async fn check_node(
     found.extend(paths.into_iter().flatten());
     found.extend(encryption::examine(cluster));
     found.extend(network_faults(fabric));
+    found.extend(blocking(apparmor::examine).await.unwrap_or_default());
     found.extend(machine::nfs_client(&cluster.store.view()).await);
     if let Ok(Ok(host)) = blocking(netfabric::overlap::HostNetwork::read).await {
         found.extend(ranges::examine(&host, cluster.network()));

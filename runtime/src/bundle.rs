@@ -110,6 +110,8 @@ pub(crate) struct BundleInput<'a> {
     pub granted: &'a [GrantedDevice],
     /// On cgroup v1, the directories that the container sees, by their names in /sys/fs/cgroup.
     pub v1_cgroups: &'a [(&'a str, PathBuf)],
+    /// A profile that is loaded, or `None` to run unconfined.
+    pub apparmor_profile: Option<String>,
 }
 
 pub(crate) fn config(input: &BundleInput) -> Result<Spec, BundleError> {

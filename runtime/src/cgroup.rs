@@ -124,6 +124,16 @@ impl Cgroups {
         limited.try_for_each(|directory| write(&directory.join("memory.swap.max"), &limit))
     }
 
+    /// Makes the kernel kill all of a container's processes when it OOM-kills one. Cgroup v1 has no such setting.
+    pub fn kill_together_on_oom(&self, uid: &PodUid, name: &ContainerName) -> Result<(), CgroupError> {
+        if !self.unified {
+            return Ok(());
+        }
+
+        let directory = below(Path::new(version::ROOT), &self.container(uid, name));
+        write(&directory.join("memory.oom.group"), "1")
+    }
+
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
     /// created.
     pub fn weigh_pod(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {

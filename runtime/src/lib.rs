@@ -10,6 +10,7 @@ pub mod ids;
 pub mod spec;
 pub mod state;
 
+pub mod apparmor;
 pub mod nfs;
 pub mod oci;
 pub mod shim;

@@ -247,6 +247,9 @@ pub struct Resources {
     pub pids_limit: Option<u64>,
     /// Clamped to the range that the agent can set.
     pub oom_score_adj: Option<i32>,
+    /// An OOM kill of one process kills the whole container. It has no effect on cgroup v1.
+    #[serde(default)]
+    pub oom_kills_all: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -270,6 +273,18 @@ pub struct Security {
     pub non_root: bool,
     /// No seccomp filter (Kubernetes' `Unconfined`).
     pub seccomp_unconfined: bool,
+    #[serde(default)]
+    pub apparmor: AppArmorProfile,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppArmorProfile {
+    /// The runtime's own profile, if the node has AppArmor and the container is not privileged.
+    #[default]
+    Default,
+    Unconfined,
+    /// A profile that is loaded on the node. The container does not start without it.
+    Named(String),
 }
 
 impl Default for Security {
@@ -287,6 +302,7 @@ impl Default for Security {
             no_new_privileges: true,
             non_root: false,
             seccomp_unconfined: false,
+            apparmor: AppArmorProfile::Default,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::{Level, Standard, Version, Violation, all_containers};
 use crate::containers::process::{PROCESS, Process};
 use crate::containers::{PIDS_LIMIT, STORAGE_EVICTION, USER};
-use crate::typed::{Container, PodTemplateSpec, SeccompType, SecurityContext};
+use crate::typed::{AppArmorType, Container, PodTemplateSpec, SeccompType, SecurityContext};
 
 /// The highest PID limit that a pod may choose. It is below the default with any usual `kernel.pid_max`.
 const MAX_PIDS: i64 = 4096;
@@ -139,7 +139,7 @@ fn report(reason: &'static str, mut offenders: Vec<String>, remedy: &str) -> Opt
 fn app_armor(subject: Subject<'_>) -> Option<Violation> {
     let mut found = subject.contexts(|context| {
         let profile = context.app_armor_profile();
-        profile.exists() && !matches!(profile.json()["type"].as_str(), Some("RuntimeDefault" | "Localhost"))
+        profile.exists() && !matches!(profile.type_(), AppArmorType::RuntimeDefault | AppArmorType::Localhost)
     });
     found.extend(subject.annotations(|key, value| {
         key.starts_with("container.apparmor.security.beta.kubernetes.io/")

@@ -61,6 +61,9 @@ pub struct Agent {
     /// Maximum processes and threads of each new pod; -1 for no limit [default: a quarter of the kernel's limit, at most 32768].
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pod_max_pids: Option<i64>,
+    /// On cgroup v2, kill only the chosen process of a pod's container that runs out of memory, not all of its processes.
+    #[arg(long)]
+    single_process_oom_kill: bool,
     /// Do not evict pods for ephemeral-storage limits or under disk pressure, and ignore ephemeral-storage requests.
     #[arg(long)]
     no_storage_eviction: bool,
@@ -141,6 +144,7 @@ impl Agent {
             },
             cgroup_parent: self.cgroup_parent,
             pod_max_pids: self.pod_max_pids,
+            single_process_oom_kill: self.single_process_oom_kill,
             evicts_for_storage: !self.no_storage_eviction,
             keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
             limits_clients: !self.no_client_limits,

@@ -129,20 +129,32 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
             ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
             ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),
             ("seccomp", "builtin") => context["seccompProfile"] = json!({"type": "RuntimeDefault"}),
+            ("apparmor", name) if !name.is_empty() && option != "apparmor" => {
+                context["appArmorProfile"] = apparmor_profile(name);
+            }
             // These ask for what every container has.
-            ("no-new-privileges", "false") | ("label", "disable") | ("apparmor", "unconfined") => {}
+            ("no-new-privileges", "false") | ("label", "disable") => {}
             ("systempaths", "unconfined") => {
                 draft.warn("--security-opt systempaths=unconfined has no effect: only --privileged unmasks /proc and /sys");
             }
             _ => {
                 return Err(format!(
-                    "unsupported --security-opt \"{option:.60}\": use no-new-privileges, seccomp=unconfined, seccomp=builtin, label=disable or apparmor=unconfined"
+                    "unsupported --security-opt \"{option:.60}\": use no-new-privileges, seccomp=unconfined, seccomp=builtin, label=disable, apparmor=unconfined or apparmor=PROFILE"
                 ));
             }
         }
     }
     draft.container()["securityContext"] = context;
     Ok(())
+}
+
+fn apparmor_profile(name: &str) -> Value {
+    match name {
+        "unconfined" => json!({"type": "Unconfined"}),
+        // Compose files name Docker's default profile, which only a Docker daemon loads.
+        "docker-default" => json!({"type": "RuntimeDefault"}),
+        _ => json!({"type": "Localhost", "localhostProfile": name}),
+    }
 }
 
 fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {

@@ -51,6 +51,8 @@ fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Va
         ("no-new-privileges", security["allowPrivilegeEscalation"] == false),
         ("seccomp=unconfined", security["seccompProfile"]["type"] == "Unconfined"),
     ];
+    let options = options.into_iter().filter(|(_, is)| *is).map(|(name, _)| name.to_owned());
+    let options = options.chain(apparmor_option(&security["appArmorProfile"]));
     let binds = mounts.iter().filter(|mount| mount["Type"] != "tmpfs").map(|mount| {
         let source = text(&mount[if mount["Type"] == "bind" { "Source" } else { "Name" }]);
         format!("{source}:{}{}", text(&mount["Destination"]), if mount["RW"] == true { "" } else { ":ro" })
@@ -63,9 +65,19 @@ fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Va
     json!({
         "Privileged": security["privileged"] == true, "ReadonlyRootfs": security["readOnlyRootFilesystem"] == true,
         "CapAdd": security["capabilities"]["add"], "CapDrop": security["capabilities"]["drop"],
-        "SecurityOpt": listed(options.into_iter().filter(|(_, is)| *is).map(|(name, _)| name)),
+        "SecurityOpt": listed(options),
         "GroupAdd": listed(process.groups.iter().cloned()), "Binds": listed(binds), "Devices": devices.collect::<Value>(),
     })
+}
+
+fn apparmor_option(profile: &Value) -> Option<String> {
+    let name = match profile["type"].as_str()? {
+        "Unconfined" => "unconfined",
+        "Localhost" => text(&profile["localhostProfile"]),
+        _ => "docker-default",
+    };
+
+    Some(format!("apparmor={name}"))
 }
 
 fn namespaces(pod: &Object) -> Value {

@@ -38,6 +38,7 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
     process.set_no_new_privileges((security.no_new_privileges && !security.privileged).then_some(true));
     let score = spec.resources.oom_score_adj.map(|score| score.clamp(input.host.oom_score_adj_min, 1000));
     process.set_oom_score_adj(score);
+    process.set_apparmor_profile(input.apparmor_profile.clone());
     Ok(process)
 }
 

@@ -52,6 +52,7 @@ fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<
         devices: &[],
         granted: &[],
         v1_cgroups: &[],
+        apparmor_profile: None,
     })?;
     Ok(json!(config))
 }

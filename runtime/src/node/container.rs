@@ -222,9 +222,12 @@ async fn run(
     uid: &PodUid,
     spec: &ContainerSpec,
 ) -> Result<Started, StartError> {
-    let (inner_too, pod_spec, mut spec_too) = (Arc::clone(inner), pod.spec(), spec.clone());
-    spec_too.security.drop_capabilities.extend((!pod_spec.has_net_raw).then(|| "NET_RAW".to_owned()));
-    spec_too.security.may_create_devices &= pod_spec.has_net_raw;
+    let pod_spec = pod.spec();
+    let mut spec = spec.clone();
+    pod_spec.apply_defaults(&mut spec);
+
+    let inner_too = Arc::clone(inner);
+    let spec_too = spec.clone();
     let beside = spec.beside.as_ref().and_then(|name| pod.container(name));
     let beside = match beside.map(|state| state.status) {
         Some(ContainerStatus::Running(started)) => Some(started.pid),
@@ -234,7 +237,7 @@ async fn run(
         blocking(move || prepare::prepare(&inner_too, &pod_spec, &spec_too, beside)).await?;
     let shim = pod.shim().ok_or(StartError::NoSandbox)?;
     let paths = pod.paths.container(&spec.name, spec.attempt);
-    let (log_max_bytes, log_max_files) = inner.log_limits(spec);
+    let (log_max_bytes, log_max_files) = inner.log_limits(&spec);
     let create = Create {
         name: spec.name.clone(),
         attempt: spec.attempt,
@@ -265,6 +268,9 @@ async fn run(
     blocking(move || late_mounts::attach(&late, pid)).await?;
     if spec.resources.memory_limit_bytes.is_some() {
         inner.cgroups.limit_swap(uid, &spec.name, spec.resources.swap_bytes).map_err(PrepareError::from)?;
+    }
+    if spec.resources.oom_kills_all {
+        inner.cgroups.kill_together_on_oom(uid, &spec.name).map_err(PrepareError::from)?;
     }
     if let Some(shares) = pod.spec().cpu_shares {
         inner.cgroups.weigh_pod(uid, shares).map_err(PrepareError::from)?;

@@ -15,6 +15,7 @@ use super::container::run_code;
 use super::prepare::Record;
 use super::terminal::Terminal;
 use super::{Inner, Runtime, blocking};
+use crate::apparmor::{self, AppArmorError};
 use crate::bundle::{self, BundleError};
 use crate::ids::{ContainerName, PodUid};
 use crate::paths::ContainerPaths;
@@ -33,6 +34,8 @@ pub enum ExecError {
     Paused,
     #[error(transparent)]
     Spec(#[from] BundleError),
+    #[error(transparent)]
+    AppArmor(#[from] AppArmorError),
     /// 127: not found; 126: not executable.
     #[error("{message}")]
     CannotRun { code: i32, message: String },
@@ -187,6 +190,10 @@ pub(super) fn write_process(
             groups.unwrap_or_default(),
         )?;
     }
+
+    let profile = apparmor::profile_for_exec(process.apparmor_profile().as_deref())?;
+    process.set_apparmor_profile(profile);
+
     Ok(files::write_json(destination, &bundle::exec_process(process, exec)?)?)
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::volumes::{self, VolumeError};
 use super::{Inner, devices, mounts, namespaces, nfs};
+use crate::apparmor::{self, AppArmorError};
 use crate::bundle::{self, BindMount, BundleError, BundleInput, GrantedDevice, LateMounts, Origin};
 use crate::cgroup::CgroupError;
 use crate::ids::ContainerName;
@@ -31,6 +32,8 @@ pub enum PrepareError {
     Bundle(#[from] BundleError),
     #[error(transparent)]
     Cgroup(#[from] CgroupError),
+    #[error(transparent)]
+    AppArmor(#[from] AppArmorError),
     #[error("{action}: {source}")]
     Io { action: &'static str, source: io::Error },
     #[error("cannot mount the volume at {target}: {source}")]
@@ -134,6 +137,7 @@ pub(super) fn prepare(
         devices: &if privileged { devices::of_host() } else { Vec::new() },
         granted: &granted,
         v1_cgroups: &inner.cgroups.v1_directories(&pod.uid, &spec.name, privileged),
+        apparmor_profile: apparmor::profile_for(&spec.security)?,
     };
     let config = bundle::config(&input)?;
     files::write_json(&paths.bundle.join("config.json"), &config).map_err(at("write the bundle"))?;

@@ -51,7 +51,7 @@ impl Runtime {
         let pod = inner.find_or_insert(&spec.uid, || Pod::new(spec.clone(), paths));
         let _changing = pod.changing.lock().await;
         if pod.shim().is_none() {
-            let spec_too = PodSpec { has_net_raw: pod.spec().has_net_raw, ..spec.clone() };
+            let spec_too = spec.clone().with_defaults_of(&pod.spec());
             pod.set_spec(spec_too.clone());
             let inner_too = Arc::clone(inner);
             blocking(move || make(&inner_too, &spec_too)).await?;

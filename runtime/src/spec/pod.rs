@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::{AppArmorProfile, ContainerSpec};
 use crate::ids::PodUid;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +30,12 @@ pub struct PodSpec {
     /// False for a pod that was set up before NET_RAW became a default capability: its containers restart without it.
     #[serde(default)]
     pub has_net_raw: bool,
+    /// False for a pod that was set up by an agent that ignored `Resources::oom_kills_all`: it stays ignored.
+    #[serde(default)]
+    pub has_group_oom_kill: bool,
+    /// False for a pod that was set up by an agent that ignored named AppArmor profiles: they stay ignored.
+    #[serde(default)]
+    pub has_named_apparmor: bool,
     /// The limit on processes and threads across all its containers.
     #[serde(default)]
     pub pids_limit: Option<u64>,
@@ -96,6 +103,8 @@ impl PodSpec {
             cpu_shares: None,
             has_limits: false,
             has_net_raw: true,
+            has_group_oom_kill: true,
+            has_named_apparmor: true,
             pids_limit: None,
             host_pid: false,
             shared_pid: false,
@@ -105,6 +114,31 @@ impl PodSpec {
             namespace_uid: None,
             joined: Joined::default(),
             shm_size: None,
+        }
+    }
+
+    /// Keeps the defaults of the agent that first set up the pod.
+    pub(crate) fn with_defaults_of(self, first: &PodSpec) -> Self {
+        Self {
+            has_net_raw: first.has_net_raw,
+            has_group_oom_kill: first.has_group_oom_kill,
+            has_named_apparmor: first.has_named_apparmor,
+            ..self
+        }
+    }
+
+    /// Removes from a container's spec what the agent that first set up the pod did not apply.
+    pub(crate) fn apply_defaults(&self, container: &mut ContainerSpec) {
+        let security = &mut container.security;
+        if !self.has_net_raw {
+            security.drop_capabilities.push("NET_RAW".to_owned());
+            security.may_create_devices = false;
+        }
+        if !self.has_named_apparmor && matches!(security.apparmor, AppArmorProfile::Named(_)) {
+            security.apparmor = AppArmorProfile::Default;
+        }
+        if !self.has_group_oom_kill {
+            container.resources.oom_kills_all = false;
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of memory, process and CPU limits.
 
+use runtime::CgroupVersion;
+use runtime::spec::ContainerSpec;
 use runtime::state::ExitReason;
 
 use crate::harness::on_host;
@@ -14,6 +16,26 @@ fn more_memory_than_allowed_is_an_oom_kill() {
         assert_eq!((exit.code, exit.oom_killed, exit.reason), (137, true, ExitReason::OomKilled));
         let (_, exit) = host.output("p2", limit, "tail /dev/zero; exit 0").await;
         assert_eq!((exit.code, exit.reason), (0, ExitReason::Completed), "the main process lived on");
+    });
+}
+
+/// Makes the memory limit of a container apply to it as a whole.
+pub fn limit_memory_as_a_group(spec: &mut ContainerSpec) {
+    spec.resources.memory_limit_bytes = Some(16 << 20);
+    spec.resources.oom_kills_all = true;
+}
+
+#[test]
+fn an_oom_kill_of_a_child_ends_the_whole_container_on_v2() {
+    on_host(async |host| {
+        // The pause keeps the shell from exiting between the kernel's two kills.
+        let (_, exit) = host.output("p1", limit_memory_as_a_group, "tail /dev/zero; sleep 1").await;
+
+        let expected = match CgroupVersion::of_host().unwrap() {
+            CgroupVersion::V1 => (0, ExitReason::Completed),
+            CgroupVersion::V2 => (137, ExitReason::OomKilled),
+        };
+        assert_eq!((exit.code, exit.reason), expected);
     });
 }
 
@@ -40,13 +62,28 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
         change(&mut spec);
         let started = host.runtime().start_container(&uid, spec).await.unwrap();
         let cgroup = format!("{}/podp1/main", host.config.cgroup_parent);
-        let read =
-            |file: &str| std::fs::read_to_string(format!("/sys/fs/cgroup/cpu{cgroup}/{file}")).unwrap();
-        if std::path::Path::new("/sys/fs/cgroup/cpu").exists() {
-            assert_eq!((read("cpu.shares").trim(), read("cpu.cfs_quota_us").trim()), ("512", "25000"));
+        let read = |tree: &str, file: &str| {
+            std::fs::read_to_string(format!("/sys/fs/cgroup{tree}{cgroup}/{file}")).unwrap().trim().to_owned()
+        };
+        match CgroupVersion::of_host().unwrap() {
+            CgroupVersion::V1 => {
+                assert_eq!(read("/cpu", "cpu.shares"), "512");
+                assert_eq!(read("/cpu", "cpu.cfs_quota_us"), "25000");
+            }
+            CgroupVersion::V2 => assert_eq!(read("", "cpu.max"), "25000 100000"),
         }
+
         let score = std::fs::read_to_string(format!("/proc/{}/oom_score_adj", started.pid)).unwrap();
         let own = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap();
-        assert_eq!(score, own, "as low as we may, no lower");
+        let lowest = if has_sys_resource() { "-999" } else { own.trim() };
+        assert_eq!(score.trim(), lowest, "as low as we may, no lower");
     });
+}
+
+fn has_sys_resource() -> bool {
+    const CAP_SYS_RESOURCE: u64 = 1 << 24;
+
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
+    u64::from_str_radix(effective.trim(), 16).unwrap() & CAP_SYS_RESOURCE != 0
 }

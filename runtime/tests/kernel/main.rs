@@ -8,6 +8,7 @@
 mod harness;
 mod images;
 
+mod apparmor;
 mod basics;
 mod cgroups;
 mod devices;

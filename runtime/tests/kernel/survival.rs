@@ -273,3 +273,28 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
         assert_eq!(log, "CapBnd:\t00000000a00405fb\n");
     });
 }
+
+#[test]
+fn a_pod_of_an_older_agent_keeps_single_oom_kills_and_ignores_a_named_apparmor_profile() {
+    on_host(async |host| {
+        let uid = host.pod("p1").await;
+        host.runtime().release_pod(&uid).await.unwrap();
+        host.kill_agent();
+
+        let path = host.dir.join("data/pods/p1/pod.json");
+        let mut record: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        for field in ["has_group_oom_kill", "has_named_apparmor"] {
+            record.as_object_mut().unwrap().remove(field).unwrap();
+        }
+        std::fs::write(&path, record.to_string()).unwrap();
+        host.open().await.unwrap();
+
+        let change = |spec: &mut runtime::spec::ContainerSpec| {
+            crate::limits::limit_memory_as_a_group(spec);
+            crate::apparmor::use_missing_profile(spec);
+        };
+        let (_, exit) = host.output("p1", change, "tail /dev/zero; sleep 1").await;
+
+        assert_eq!(exit.code, 0);
+    });
+}

@@ -431,7 +431,10 @@ impl PodTask {
 
     async fn start(&mut self, pod: &Object, name: &str, attempt: u32) -> Result<(), ActError> {
         let problem = |reason, message| ActError::Container { name: name.into(), reason, message };
-        let spec = self.container_spec(pod, name, attempt).await?;
+        let mut spec = self.container_spec(pod, name, attempt).await?;
+        if self.cluster.config.single_process_oom_kill {
+            spec.resources.oom_kills_all = false;
+        }
         if let Some(state) = self.host.runtime.pod(&self.uid).await
             && let Some(ended) = state.containers.iter().find(|state| state.name.as_str() == name)
             && let ContainerStatus::Exited(exit) = &ended.status

@@ -2,6 +2,7 @@
 //!
 //! An unsupported field is reported as an error, never ignored.
 
+mod apparmor;
 mod process;
 mod sandbox;
 
@@ -85,7 +86,9 @@ pub fn container(
     spec.resources = resources(container.resources());
     let class = Pod::of(pod).status().qos_class();
     spec.resources.oom_score_adj = Some(oom_score_adj(class, container.resources(), context.memory_bytes));
+    spec.resources.oom_kills_all = !is_from_docker(pod);
     spec.security = security(Pod::of(pod).spec().security_context(), container.security_context());
+    spec.security.apparmor = apparmor::profile(pod, container)?;
     if let Some(user) = containers::user(pod) {
         spec.security.user = Some(user.into());
     }
@@ -96,6 +99,13 @@ pub fn container(
     spec.tmpfs = tmpfs(pod, container)?;
     process::apply(pod, container, &mut spec)?;
     Ok(spec)
+}
+
+/// Whether a pod stands for a Docker container or a service of a stack. Unlike the kubelet, Docker lets the kernel
+/// OOM-kill single processes.
+fn is_from_docker(pod: &Object) -> bool {
+    let labels = Pod::of(pod).metadata().labels();
+    containers::is(pod, containers::CONTAINER) || labels.get(container::stack::STACK).is_some()
 }
 
 /// What the runtime needs to open the files of a stopped container. Volumes that are generated from other objects are
@@ -224,6 +234,18 @@ mod tests {
             let found = oom_score_adj(class, ResourceRequirements::new(&resources), 1 << 30);
             assert_eq!(found, score, "{class:?} {resources}");
         }
+    }
+
+    #[test]
+    fn an_oom_kill_ends_the_whole_container_only_in_kubernetes_pods() {
+        let kills_all = |metadata| {
+            let pod = Object(json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}}));
+            stopped_container(&pod).unwrap().resources.oom_kills_all
+        };
+
+        assert!(kills_all(json!({})));
+        assert!(!kills_all(json!({"annotations": {containers::CONTAINER: "true"}})));
+        assert!(!kills_all(json!({"labels": {container::stack::STACK: "shop"}})));
     }
 
     #[test]

@@ -43,17 +43,21 @@ pub(super) async fn info(call: &Call) -> Outcome {
         container::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0
     };
     let count = |words: &[&str]| pods.iter().filter(|pod| words.contains(&state(pod))).count();
-    let is_unified = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let cgroup_version = runtime::CgroupVersion::of_host().map(|version| version.number().to_string());
+    let mut security_options = vec!["name=seccomp,profile=builtin"];
+    if runtime::apparmor::is_enabled() {
+        security_options.insert(0, "name=apparmor");
+    }
     ok(&json!({
         "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
         "ContainersStopped": count(&["exited", "created"]), "Images": images::by_id(&view).len(),
         "OSType": "linux", "OperatingSystem": "skein", "Architecture": std::env::consts::ARCH, "KernelVersion": kernel(),
         "NCPU": cpus, "MemTotal": memory, "DockerRootDir": cluster.config.data, "SystemTime": crate::clock::wall().to_string(),
-        "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": if is_unified { "2" } else { "1" },
+        "Driver": "overlay2", "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": cgroup_version,
         "MemoryLimit": true, "CpuCfsPeriod": true, "CpuCfsQuota": true, "CPUShares": true, "CPUSet": true, "PidsLimit": true,
         "IPv4Forwarding": true, "LiveRestoreEnabled": true, "IndexServerAddress": "https://index.docker.io/v1/", "Labels": [],
-        "Swarm": {"LocalNodeState": "inactive"}, "SecurityOptions": ["name=seccomp,profile=builtin"],
+        "Swarm": {"LocalNodeState": "inactive"}, "SecurityOptions": security_options,
         "Plugins": {"Volume": ["local"], "Network": ["bridge", "host", "null", "overlay"], "Log": ["json-file", "local"]},
     }))
 }

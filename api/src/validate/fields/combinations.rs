@@ -46,7 +46,9 @@ pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static
         "core.v1.PodDNSConfig" if list("nameservers").len() > 3 => {
             ("nameservers", "may have at most 3 items")
         }
-        "core.v1.SeccompProfile" if has("localhostProfile") != (text("type") == "Localhost") => {
+        "core.v1.SeccompProfile" | "core.v1.AppArmorProfile"
+            if has("localhostProfile") != (text("type") == "Localhost") =>
+        {
             ("localhostProfile", "must be set for the type Localhost, and only for it")
         }
         "core.v1.EnvFromSource" if count(&["configMapRef", "secretRef"]) != 1 => {

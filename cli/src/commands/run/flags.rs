@@ -204,7 +204,7 @@ pub struct Flags {
     pub privileged: bool,
     #[arg(help = "Add a device of the node, or a directory of devices: PATH[:CONTAINER_PATH][:rwm]", long, help_heading = SECURITY)]
     pub device: Vec<String>,
-    /// Security option: no-new-privileges, seccomp=unconfined, label=disable or apparmor=unconfined.
+    /// Security option: no-new-privileges, seccomp=unconfined, label=disable, apparmor=unconfined or apparmor=PROFILE.
     #[arg(long, value_name = "OPTION", help_heading = SECURITY)]
     pub security_opt: Vec<String>,
     /// Set a namespaced kernel parameter: NAME=VALUE.

@@ -61,6 +61,8 @@ fn inspect_returns_what_the_flags_asked_for() {
             "/HostConfig/Devices/0",
             json!({"PathOnHost": "/dev/a", "PathInContainer": "/dev/b", "CgroupPermissions": "r"}),
         ),
+        ("--security-opt apparmor=unconfined", "/HostConfig/SecurityOpt", json!(["apparmor=unconfined"])),
+        ("--security-opt apparmor:web", "/HostConfig/SecurityOpt", json!(["apparmor=web"])),
         ("--shm-size=1gb", "/HostConfig/ShmSize", json!(1 << 30)),
         ("--sysctl net.a=1", "/HostConfig/Sysctls", json!({"net.a": "1"})),
         ("--add-host h:host-gateway", "/HostConfig/ExtraHosts", json!(["h:host-gateway"])),

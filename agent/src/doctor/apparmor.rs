@@ -1,0 +1,35 @@
+//! Checks that containers get their AppArmor profile. They run without it too, so its absence is only a note.
+
+use runtime::apparmor::{self, AppArmorError, DEFAULT_PROFILE};
+
+use super::Finding;
+
+/// Blocks. It loads the profile as the start of a container would.
+pub(super) fn examine() -> Option<Finding> {
+    apparmor::is_enabled().then(|| finding(apparmor::ensure_default()))
+}
+
+fn finding(loaded: Result<(), AppArmorError>) -> Finding {
+    match loaded {
+        Ok(()) => Finding::of("apparmor", Ok(format!("containers run under the profile {DEFAULT_PROFILE}"))),
+        Err(error) => Finding::note(
+            "apparmor",
+            format!(
+                "the host's profiles may confine programs in containers, because {DEFAULT_PROFILE} cannot be loaded: {error}"
+            ),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_profile_that_cannot_be_loaded_is_a_note_with_the_cause() {
+        let found = finding(Err(AppArmorError::NoParser));
+
+        assert!(found.is_note && !found.is_fault);
+        assert!(found.text.ends_with("install the package apparmor"), "{}", found.text);
+    }
+}

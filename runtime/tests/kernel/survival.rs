@@ -277,8 +277,7 @@ fn a_pod_of_an_older_agent_does_not_gain_net_raw() {
 #[test]
 fn a_pod_of_an_older_agent_keeps_single_oom_kills_and_ignores_a_named_apparmor_profile() {
     on_host(async |host| {
-        let uid = host.pod("p1").await;
-        host.runtime().release_pod(&uid).await.unwrap();
+        host.pod("p1").await;
         host.kill_agent();
 
         let path = host.dir.join("data/pods/p1/pod.json");

@@ -1,6 +1,6 @@
 //! NFS exports, as Kubernetes volumes and Docker's volume options describe them.
-//!
-//! Mount options reach the kernel as one comma-separated string, so only known options with plain values pass.
+
+mod options;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,23 +8,13 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use crate::Object;
+pub use options::mount_options;
 
 /// The annotation of a claim with Docker's volume options, as a JSON object. The claim is bound to a new
 /// PersistentVolume for that export.
 pub const ANNOTATION: &str = "skein.dev/nfs";
 
-const FLAGS: &str = "ro rw noexec nosuid nodev noatime nodiratime relatime strictatime sync async hard soft softerr \
-    softreval nosoftreval intr nointr lock nolock ac noac cto nocto acl noacl rdirplus nordirplus resvport noresvport \
-    tcp udp rdma fsc nofsc nosharecache";
-/// Options for behavior that skein already has, such as retrying in the background.
-const IMPLIED: &str = "defaults exec atime auto noauto nofail _netdev bg fg";
-const NUMBERS: &str = "port mountport mountvers minorversion timeo retrans rsize wsize acregmin acregmax acdirmin \
-    acdirmax actimeo namlen nconnect max_connect";
-const WORDS: &str = "proto mountproto sec lookupcache local_lock clientaddr write xprtsec";
-const VERSIONS: &str = "3 4 4.0 4.1 4.2";
 const PATH_MAX: usize = 1024;
-/// The kernel reads one page of options.
-const OPTIONS_MAX: usize = 2048;
 
 /// The options of Docker's `local` volume driver: `type`, `o` and `device`.
 pub type DriverOptions = BTreeMap<String, String>;
@@ -49,36 +39,6 @@ pub fn check_path(path: &str) -> Result<(), &'static str> {
             Err("must have at most 1024 bytes and no control characters")
         }
         true => Ok(()),
-    }
-}
-
-/// The options that take effect, one in each item. A given item may contain several, separated by commas.
-pub fn mount_options<'a>(items: impl IntoIterator<Item = &'a str>) -> Result<Vec<String>, String> {
-    let mut all = Vec::new();
-    for option in items.into_iter().flat_map(|item| item.split(',')).map(str::trim) {
-        let is_word = |text: &str| {
-            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || ".:".contains(c))
-        };
-        let is_number = |text: &str| is_word(text) && text.parse::<u32>().is_ok();
-        match option.split_once('=') {
-            None if option.is_empty() || has(IMPLIED, option) => {}
-            None if has(FLAGS, option) => all.push(option.into()),
-            Some(("retry", minutes)) if is_number(minutes) => {}
-            Some(("vers" | "nfsvers", version)) if has(VERSIONS, version) => {
-                all.push(format!("vers={version}"))
-            }
-            Some((key, value)) if has(NUMBERS, key) && is_number(value) => all.push(option.into()),
-            Some((key, value)) if has(WORDS, key) && is_word(value) => all.push(option.into()),
-            _ => {
-                return Err(format!(
-                    "invalid NFS mount option {option:?}: use client options such as nfsvers=4.1, hard, soft, timeo=600, nolock, ro or noatime"
-                ));
-            }
-        }
-    }
-    match all.iter().map(|option: &String| option.len() + 1).sum::<usize>() > OPTIONS_MAX {
-        true => Err(format!("the NFS mount options are longer than {OPTIONS_MAX} bytes")),
-        false => Ok(all),
     }
 }
 
@@ -158,19 +118,6 @@ mod tests {
 
     fn spec(options: &str) -> Result<Value, String> {
         volume_spec(&driver_options(&options.split(' ').map(String::from).collect::<Vec<_>>()))
-    }
-
-    #[test]
-    fn only_known_mount_options_with_plain_values_pass() {
-        let given = ["hard, nfsvers=4.1", "_netdev,bg,retry=2", "sec=krb5:sys", "", "timeo=600"];
-        assert_eq!(mount_options(given).unwrap(), ["hard", "vers=4.1", "sec=krb5:sys", "timeo=600"]);
-        let refused = "bind remount suid dev sharecache -o addr=10.0.0.1 context=x vers=2 timeo= timeo=+1 timeo=x \
-            hard=1 port sec=\"a proto=tcp\0 =";
-        for option in refused.split(' ') {
-            let error = mount_options([format!("ro,{option}").as_str()]).unwrap_err();
-            assert!(error.contains(&format!("{option:?}")), "{error}");
-        }
-        assert!(mount_options(["hard"; 500]).unwrap_err().contains("longer"));
     }
 
     #[test]

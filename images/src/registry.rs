@@ -7,6 +7,7 @@ mod keys;
 mod pause;
 mod places;
 mod push;
+mod redirects;
 mod refusal;
 mod resolver;
 mod tokens;
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use api::reference::Reference;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderName, RANGE, WWW_AUTHENTICATE};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, RANGE};
 use hyper::{Method, Response, StatusCode};
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -28,7 +29,7 @@ use tokio::sync::mpsc;
 use crate::manifest::{self, Index};
 use crate::{Digest, Manifest, ManifestError, platform};
 pub use http::download;
-use http::{Http, Payload};
+use http::{Http, Payload, Tokens};
 pub use keys::Key;
 use places::{Place, places};
 pub use places::{PlacesError, mirrors};
@@ -70,6 +71,11 @@ pub enum RegistryError {
     NotYours { registry: String, path: String },
     #[error("registry {registry} rejected the username and password (unauthorized)")]
     NoSuchUser { registry: String },
+    #[error(
+        "registry {registry} redirects to {to}, which denies anonymous access (unauthorized). Credentials never follow a \
+         redirect: check the image name, or name that server in the image and log in to it"
+    )]
+    RedirectDenied { registry: String, to: String },
     #[error("cannot push to registry {registry}: no server in its hosts.toml has the capability \"push\"")]
     NothingPushed { registry: String },
     #[error("cannot resolve registry host {host}: {why}")]
@@ -111,6 +117,7 @@ impl RegistryError {
                 | Self::NoPusher { .. }
                 | Self::NotYours { .. }
                 | Self::NoSuchUser { .. }
+                | Self::RedirectDenied { .. }
                 | Self::WrongPlatform { .. }
                 | Self::Manifest { .. }
                 | Self::Refused { pause: Some(_), .. }
@@ -195,6 +202,8 @@ struct Server {
     keys: Vec<Key>,
     /// The last `Authorization` value that the server accepted.
     taken: Mutex<Option<String>>,
+    /// The tokens of the servers that this one has redirected to.
+    anonymous_tokens: Mutex<Tokens>,
 }
 
 #[derive(Clone)]
@@ -217,7 +226,13 @@ impl Registry {
             let http = Http::new(&place.tls)?;
             let whose = if place.is_mirror { place.authority() } else { &name };
             let keys = keys.iter().filter(|key| key.fits(whose, &path)).cloned().collect();
-            servers.push(Server { place, http, keys, taken: Mutex::default() });
+            servers.push(Server {
+                place,
+                http,
+                keys,
+                taken: Mutex::default(),
+                anonymous_tokens: Mutex::default(),
+            });
         }
         let digest = reference.digest().map(String::from);
         let wanted = digest.clone().unwrap_or_else(|| reference.tag().into());
@@ -433,22 +448,12 @@ impl Registry {
         url: &str,
         question: &Question<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        // An upload may continue on another server, which must not receive the credentials.
-        let is_own = origin(url) == origin(&server.place.base);
         let taken = server.taken.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let send = |authorization: Option<String>| {
-            let mut headers = question.headers.to_vec();
-            headers.extend(server.place.headers.iter().filter(|_| is_own).cloned());
-            headers.extend(authorization.filter(|_| is_own).map(|value| (AUTHORIZATION, value)));
-            server.http.send(question.method, url, headers, &question.payload)
-        };
-        let answer = send(taken).await?;
-        if answer.status() != StatusCode::UNAUTHORIZED || !is_own {
+        let answer = self.send(server, url, question, taken).await?;
+        if answer.status() != StatusCode::UNAUTHORIZED {
             return self.checked(server, answer, question.what).await;
         }
-        let challenges = answer.headers().get_all(WWW_AUTHENTICATE).iter();
-        let challenge = challenges.filter_map(|header| challenge::parse(header.to_str().ok()?)).next();
-        let Some(challenge) = challenge else {
+        let Some(challenge) = challenge::of(answer.headers()) else {
             return Err(self.refusal(server, answer, question.what).await);
         };
         // A user may have several credentials for one registry. The first denial is the most specific.
@@ -458,7 +463,7 @@ impl Registry {
                 let Some(authorization) = self.authorization(server, &challenge, key).await? else {
                     return Ok(None);
                 };
-                let answer = send(Some(authorization.clone())).await?;
+                let answer = self.send(server, url, question, Some(authorization.clone())).await?;
                 if !matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                     *server.taken.lock().unwrap_or_else(PoisonError::into_inner) = Some(authorization);
                 }

@@ -1,5 +1,8 @@
 //! Parses the `WWW-Authenticate` challenge of a registry's 401 response.
 
+use hyper::HeaderMap;
+use hyper::header::WWW_AUTHENTICATE;
+
 /// An authentication scheme that the registry accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Challenge {
@@ -10,6 +13,11 @@ pub enum Challenge {
         service: Option<String>,
         scope: Option<String>,
     },
+}
+
+/// Returns the first supported challenge of a response.
+pub fn of(headers: &HeaderMap) -> Option<Challenge> {
+    headers.get_all(WWW_AUTHENTICATE).iter().find_map(|header| parse(header.to_str().ok()?))
 }
 
 /// Returns the first supported challenge in the header.

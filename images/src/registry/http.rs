@@ -1,6 +1,7 @@
 //! HTTP requests with redirects, timeouts and size limits. An `Authorization` header is sent only to the
 //! server that it was issued for.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::File;
 use std::io;
@@ -15,7 +16,8 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
-    ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, LOCATION, PROXY_AUTHORIZATION, RANGE, USER_AGENT,
+    ACCEPT, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, LOCATION, PROXY_AUTHORIZATION, RANGE,
+    USER_AGENT,
 };
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri};
@@ -50,6 +52,9 @@ const SETTLING: Duration = Duration::from_secs(300);
 const REDIRECTS: usize = 8;
 
 type Body = BoxBody<Bytes, io::Error>;
+
+/// `Authorization` values by the scheme, host and port of the server that each is for.
+pub type Tokens = BTreeMap<String, String>;
 
 pub struct Http {
     client: Client<HttpsConnector<Way>, Body>,
@@ -116,8 +121,20 @@ impl Http {
         &self,
         method: &Method,
         url: &str,
+        headers: Vec<(HeaderName, String)>,
+        payload: &Payload<'_>,
+    ) -> Result<Response<Incoming>, RegistryError> {
+        self.send_with_tokens(method, url, headers, payload, &Tokens::new()).await
+    }
+
+    /// Like [`Http::send`], and gives each server on the way its own token, if it has one.
+    pub async fn send_with_tokens(
+        &self,
+        method: &Method,
+        url: &str,
         mut headers: Vec<(HeaderName, String)>,
         payload: &Payload<'_>,
+        tokens: &Tokens,
     ) -> Result<Response<Incoming>, RegistryError> {
         let malformed = |url: &str| RegistryError::Nonsense { at: url.into(), why: "invalid URL".into() };
         let mut url: Uri = url.parse().map_err(|_| malformed(url))?;
@@ -141,6 +158,9 @@ impl Http {
             }
             for (name, value) in &headers {
                 request = request.header(name, value);
+            }
+            if let Some(token) = tokens.get(&server(&url)) {
+                request = request.header(AUTHORIZATION, token);
             }
             let mut answer =
                 self.once(&url, request, payload).await.inspect_err(|_| self.resolver.forget())?;

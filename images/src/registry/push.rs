@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use api::reference::Reference;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
+use hyper::header::{CONTENT_TYPE, LOCATION};
 use hyper::{Method, Response, StatusCode, Uri};
 
-use super::http::{self, Payload};
+use super::http::{self, Payload, Redirected};
 use super::{AGAIN_MS, BREAKS, Key, Question, Registry, RegistryError, Server, challenge, escaped, places};
 use crate::Digest;
 
@@ -156,10 +156,11 @@ impl Registry {
         if answer.status() != StatusCode::UNAUTHORIZED {
             return all.checked(server, answer, "").await.map(drop);
         }
-        let challenges = answer.headers().get_all(WWW_AUTHENTICATE).iter();
-        let challenge = challenges.filter_map(|header| challenge::parse(header.to_str().ok()?)).next();
-        let challenge =
-            challenge.ok_or_else(|| nonsense("the response has no supported authentication challenge"))?;
+        if let Some(Redirected(to)) = answer.extensions().get() {
+            return Err(RegistryError::RedirectDenied { registry: name.clone(), to: to.clone() });
+        }
+        let challenge = challenge::of(answer.headers())
+            .ok_or_else(|| nonsense("the response has no supported authentication challenge"))?;
         let refused = |error: RegistryError| match error.is_denial() {
             true => RegistryError::NoSuchUser { registry: name.clone() },
             false => error,

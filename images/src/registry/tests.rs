@@ -8,6 +8,7 @@ use super::*;
 
 mod lies;
 mod proxies;
+mod redirects;
 mod services;
 
 const LAYER: &[u8] = b"not a layer, but the bytes of one";

@@ -23,7 +23,7 @@ async fn exchange(
 }
 
 /// Runs a client against a server that gets each request's head in lower case.
-fn against<T>(
+pub fn against<T>(
     tls: Option<ServerConfig>,
     mut respond: impl FnMut(&str) -> Vec<u8>,
     client: impl AsyncFnOnce(u16) -> T,
@@ -50,7 +50,7 @@ fn against<T>(
     })
 }
 
-async fn find(registry: Registry) -> Result<Vec<Found>, String> {
+pub async fn find(registry: Registry) -> Result<Vec<Found>, String> {
     registry.find(&[api::ARCHITECTURE.into()]).await.map_err(|error| error.to_string())
 }
 

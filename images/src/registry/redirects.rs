@@ -1,0 +1,76 @@
+//! Authenticates to the servers that a registry redirects to. Each gets an anonymous token of its own. The
+//! registry's credentials and tokens are never sent to them, or to the token services that they name.
+
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, HeaderName};
+use hyper::{Response, StatusCode};
+
+use super::http::Redirected;
+use super::{Question, Registry, RegistryError, Server, challenge, origin};
+
+/// The number of other servers that may ask for a token during one request.
+const CHALLENGES_MAX: usize = 4;
+
+impl Registry {
+    /// Sends a request, and answers the challenges of other servers. A 401 response in the result is always that
+    /// of `server` itself, for which `authorization` is meant.
+    pub(super) async fn send(
+        &self,
+        server: &Server,
+        url: &str,
+        question: &Question<'_>,
+        authorization: Option<String>,
+    ) -> Result<Response<Incoming>, RegistryError> {
+        let own_origin = origin(&server.place.base);
+
+        // An upload may continue on another server.
+        let mut headers: Vec<(HeaderName, String)> = question.headers.to_vec();
+        if origin(url) == own_origin {
+            headers.extend(server.place.headers.iter().cloned());
+            headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
+        }
+
+        let mut challengers = BTreeSet::new();
+        loop {
+            let tokens = server.anonymous_tokens.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let response = server
+                .http
+                .send_with_tokens(question.method, url, headers.clone(), &question.payload, &tokens)
+                .await?;
+
+            let redirected = response.extensions().get::<Redirected>();
+            let responder = redirected.map_or(origin(url), |Redirected(origin)| origin).to_owned();
+            if response.status() != StatusCode::UNAUTHORIZED || responder == own_origin {
+                return Ok(response);
+            }
+
+            let is_first_challenge = challengers.insert(responder.clone());
+            let token = if is_first_challenge && challengers.len() <= CHALLENGES_MAX {
+                self.anonymous_token(server, &response).await?
+            } else {
+                None
+            };
+            let Some(token) = token else {
+                return Err(RegistryError::RedirectDenied { registry: self.name.clone(), to: responder });
+            };
+            server.anonymous_tokens.lock().unwrap_or_else(PoisonError::into_inner).insert(responder, token);
+        }
+    }
+
+    /// The `Authorization` value for a 401 response, or `None` if it takes credentials.
+    async fn anonymous_token(
+        &self,
+        server: &Server,
+        response: &Response<Incoming>,
+    ) -> Result<Option<String>, RegistryError> {
+        let Some(challenge) = challenge::of(response.headers()) else { return Ok(None) };
+
+        match self.authorization(server, &challenge, None).await {
+            Err(error) if error.is_denial() => Ok(None),
+            result => result,
+        }
+    }
+}

@@ -327,7 +327,8 @@ impl Backups {
     /// Removes a backup. The next backup frees its space.
     pub async fn remove(&self, id: &str) -> Result<(), BackupError> {
         let restic = self.open(&self.view().await?).await?;
-        let (snapshots, view) = (restic.snapshots().await?, self.view().await?);
+        let snapshots = restic.snapshots_for_removal().await?;
+        let view = self.view().await?;
         let backup = catalog::find(&snapshots, id)?;
         check_idle(&view)?;
         let busy =

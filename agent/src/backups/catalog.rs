@@ -28,10 +28,15 @@ pub const FORMAT: u32 = 1;
 pub struct Snapshot {
     pub id: String,
     time: Timestamp,
+    #[serde(default)]
     tags: Vec<String>,
 }
 
 impl Snapshot {
+    pub fn is_ours(&self) -> bool {
+        self.tags.iter().any(|tag| tag == OURS)
+    }
+
     fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.tags.iter().filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
     }

@@ -3,7 +3,7 @@
 //! Secrets reach it through its environment. It runs under the host name `skein-CLUSTER`, which marks the
 //! repository's locks that belong to this cluster. Commands that only read take no lock.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ffi::{CString, OsStr};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -50,6 +50,17 @@ const INHERITED: [&str; 9] = [
     "SSL_CERT_FILE",
     "SSL_CERT_DIR",
 ];
+
+/// The exit code of a command that did only part of its work.
+const INCOMPLETE: i32 = 3;
+
+/// The outcomes of a command that count as success.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Accept {
+    OnlyComplete,
+    /// Also a backup that lacks only files that were deleted while it ran.
+    VanishedFiles,
+}
 
 /// Access to one repository from this node.
 pub struct Restic {
@@ -148,9 +159,10 @@ impl Restic {
         &self,
         mut command: Command,
         stall: Duration,
+        accept: Accept,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> F,
     ) -> Result<T, BackupError> {
-        let failed = |why: String| BackupError::Restic { node: self.node.clone(), why };
+        let failed = |why: String| self.failure(why);
         let program = command.as_std().get_program().display().to_string();
         let mut child =
             command.spawn().map_err(|error| failed(format!("cannot start {program}: {error}")))?;
@@ -171,8 +183,8 @@ impl Restic {
             return Err(failed(messages.text()));
         };
         let status = status.map_err(|error| failed(error.to_string()))?;
-        // 3 means that some files could not be read, which includes those that were deleted meanwhile.
-        let is_done = status.success() || (status.code() == Some(3) && !messages.has_unreadable);
+        let only_files_vanished = status.code() == Some(INCOMPLETE) && !messages.has_unreadable;
+        let is_done = status.success() || (accept == Accept::VanishedFiles && only_files_vanished);
         match exchanged {
             Ok(value) if is_done => Ok(value),
             _ if !is_done && !messages.lines.is_empty() => Err(failed(messages.text())),
@@ -182,7 +194,7 @@ impl Restic {
     }
 
     async fn run(&self, command: Command, stall: Duration) -> Result<Vec<u8>, BackupError> {
-        self.run_with(command, stall, |_, output| read_all(output)).await
+        self.run_with(command, stall, Accept::OnlyComplete, |_, output| read_all(output)).await
     }
 
     /// Checks the credentials, and creates the repository if there is none.
@@ -204,11 +216,42 @@ impl Restic {
         self.run(self.command_with(&launcher, &["unlock"], None), SHORT_STALL).await.map(drop)
     }
 
-    /// The snapshots that any cluster has written.
+    /// The snapshots that any cluster has written. restic omits those that it cannot read, and still succeeds.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
         let command = self.command(&["snapshots", "--json", "--no-lock", "--tag", OURS]);
         let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL).await?)?;
         Ok(listed.unwrap_or_default())
+    }
+
+    /// Like [`Restic::snapshots`], but fails if one cannot be read. Without its manifest, a backup's other snapshots
+    /// would look like leftovers and be removed.
+    pub async fn snapshots_for_removal(&self) -> Result<Vec<Snapshot>, BackupError> {
+        let mut unread = self.snapshot_ids().await?;
+
+        let command = self.command(&["snapshots", "--json", "--no-lock"]);
+        let listed: Option<Vec<Snapshot>> = from_json(&self.run(command, SHORT_STALL).await?)?;
+        let mut snapshots = listed.unwrap_or_default();
+        for snapshot in &snapshots {
+            unread.remove(&snapshot.id);
+        }
+
+        if let Some(id) = unread.first() {
+            return Err(self.failure(format!(
+                "cannot read snapshot {id}, so nothing is removed: if this lasts, run 'restic check' on the repository"
+            )));
+        }
+        snapshots.retain(Snapshot::is_ours);
+        Ok(snapshots)
+    }
+
+    /// The IDs of all snapshots, whether they can be read or not.
+    async fn snapshot_ids(&self) -> Result<BTreeSet<String>, BackupError> {
+        let output = self.run(self.command(&["list", "snapshots", "--no-lock"]), SHORT_STALL).await?;
+        Ok(String::from_utf8_lossy(&output).lines().map(String::from).collect())
+    }
+
+    fn failure(&self, why: String) -> BackupError {
+        BackupError::Restic { node: self.node.clone(), why }
     }
 
     fn backup(&self, tags: &[String], confined: Option<&Path>) -> Command {
@@ -224,7 +267,9 @@ impl Restic {
         let mut command = self.backup(tags, Some(&path));
         command.current_dir(path.parent().unwrap_or(&path)).args(options);
         command.arg("--").arg(path.file_name().unwrap_or(OsStr::new("/")));
-        summary(&self.run(command, STALL).await?)
+        let output =
+            self.run_with(command, STALL, Accept::VanishedFiles, |_, output| read_all(output)).await?;
+        summary(&output)
     }
 
     /// Saves the chunks as the file `name`, without writing them to this node's disk.
@@ -243,7 +288,7 @@ impl Restic {
             drop(input);
             read_all(output).await
         };
-        summary(&self.run_with(command, STALL, exchange).await?)
+        summary(&self.run_with(command, STALL, Accept::OnlyComplete, exchange).await?)
     }
 
     fn dump(&self, snapshot: &str, name: &str) -> Command {
@@ -264,7 +309,7 @@ impl Restic {
             tokio::io::copy_buf(&mut output, &mut file).await?;
             file.flush().await.map(|()| line)
         };
-        self.run_with(self.dump(snapshot, name), STALL, exchange).await
+        self.run_with(self.dump(snapshot, name), STALL, Accept::OnlyComplete, exchange).await
     }
 
     /// Restores what [`Restic::save`] saved into the empty directory `parent`, and returns its path.
@@ -282,12 +327,24 @@ impl Restic {
     }
 
     pub async fn forget(&self, snapshots: &[String]) -> Result<(), BackupError> {
+        if snapshots.is_empty() {
+            return Ok(());
+        }
+
         for some in snapshots.chunks(1_000) {
             let mut command = self.command(&["forget", "--"]);
             command.args(some);
             self.run(command, STALL).await?;
         }
-        Ok(())
+
+        // Some versions of restic succeed although they could not delete a snapshot.
+        let remaining = self.snapshot_ids().await?;
+        match snapshots.iter().find(|id| remaining.contains(*id)) {
+            Some(id) => Err(self.failure(format!(
+                "snapshot {id} was not removed: check that the repository allows deleting files"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Frees the space of data that no snapshot uses.

@@ -289,7 +289,8 @@ async fn save_blobs(
 
 /// Removes the backups beyond the number to keep, and what unfinished ones left.
 async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(), BackupError> {
-    let (snapshots, view) = (restic.snapshots().await?, backups.view().await?);
+    let snapshots = restic.snapshots_for_removal().await?;
+    let view = backups.view().await?;
     let Some(in_use) = super::in_use(&view) else { return Ok(()) };
     let (cluster, keep) = (backups.cluster.identity.cluster.as_str(), Settings::of(&view)?.schedule.keep);
     let may_prune = History::of(&view).may_prune(clock::wall().as_second())

@@ -258,3 +258,37 @@ fn a_cluster_is_restored_from_a_scheduled_backup_although_the_leader_died_during
     assert_eq!(sh(&world, 2, &in_volume(CLAIM, LISTING)), listing);
     until(&world, 1, "nothing waits", || status(&world, 1)["restoring"] == json!([]));
 }
+
+#[test]
+fn a_removal_that_restic_does_not_complete_is_an_error() {
+    let world = &World::of(1, "backups-removal");
+    sh(world, 0, "echo correct-horse >/srv/password");
+    sh(world, 0, &format!("skein backup configure {REPOSITORY} --every off"));
+    sh(world, 0, "skein backup create");
+    let remove = format!("skein backup rm {}", backups(world, 0)[0]["id"].as_str().unwrap());
+
+    // restic skips a snapshot that it cannot read. It could be a manifest that refers to the others.
+    let damaged = format!("/srv/repository/snapshots/{}", "a".repeat(64));
+    sh(world, 0, &format!("echo damaged >{damaged}"));
+    expect(world, 0, &remove, 1, "cannot read snapshot aaaa");
+    assert_eq!(backups(world, 0).len(), 1, "backups are still listed");
+    sh(world, 0, &format!("rm {damaged}"));
+
+    // Newer versions end a failed deletion with these codes, after retrying it for minutes.
+    sh(world, 0, "mv /usr/bin/restic /usr/bin/real-restic");
+    for (code, error) in [(0, "was not removed"), (3, "exit status: 3")] {
+        let wrapper = format!(r#"case "$*" in *forget*) exit {code};; esac; exec real-restic "$@""#);
+        sh(
+            world,
+            0,
+            &format!("printf '%s\\n' '#!/bin/sh' '{wrapper}' >/usr/bin/restic; chmod +x /usr/bin/restic"),
+        );
+        expect(world, 0, &remove, 1, error);
+    }
+    sh(world, 0, "mv /usr/bin/real-restic /usr/bin/restic");
+
+    // The repository may hold other snapshots, without tags.
+    sh(world, 0, "restic --no-cache -r /srv/repository -p /srv/password backup /srv/password");
+    sh(world, 0, &remove);
+    assert_eq!(sh(world, 0, "ls /srv/repository/snapshots | wc -l"), "1\n");
+}

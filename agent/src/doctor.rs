@@ -7,6 +7,7 @@ mod encryption;
 mod layout;
 mod machine;
 mod managers;
+mod overlay;
 mod peer;
 mod ranges;
 mod tenants;
@@ -170,7 +171,8 @@ pub(crate) async fn check_node(
     let paths = join_all(others.iter().map(|member| {
         let name = member.name.clone();
         let overlay = layout.overlay(member).map(|address| Overlay { address, port: ports[0] });
-        Peer { name, mesh: member.address, api_port: member.api_port, overlay, has_ingress }.examine()
+        let peer = Peer { name, mesh: member.address, api_port: member.api_port, overlay, has_ingress };
+        peer.examine_member(overlay::is_ready(cluster, fabric, member))
     }));
     let mut found = match newcomer {
         None => machine::examine(&cluster.config, &ports).await,

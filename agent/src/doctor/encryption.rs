@@ -17,10 +17,14 @@ pub async fn wait_for_key(cluster: &Cluster) {
     while cluster.store.linearizable().await.is_none() {
         tokio::time::sleep(crate::timing::RETRY_PAUSE).await;
     }
-    let mut changes =
-        cluster.store.subscribe().key(encryption::SETTING).key(encryption::report_key(cluster.name()));
+    wait_for_key_of(cluster, cluster.name()).await;
+}
+
+/// Waits until this node knows a member's key, if that member needs one.
+pub async fn wait_for_key_of(cluster: &Cluster, member: &str) {
+    let mut changes = cluster.store.subscribe().key(encryption::SETTING).key(encryption::report_key(member));
     let is_ready = |view: &raft_store::View| {
-        encryption::setting(view).ports().is_empty() || encryption::report(view, cluster.name()).is_some()
+        encryption::setting(view).ports().is_empty() || encryption::report(view, member).is_some()
     };
     let _ = changes.wait_for(is_ready).await;
 }

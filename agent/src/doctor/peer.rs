@@ -47,6 +47,11 @@ pub struct Overlay {
 
 impl Peer {
     pub async fn examine(self) -> Vec<Finding> {
+        self.examine_member(std::future::ready(true)).await
+    }
+
+    /// `overlay_is_ready` waits for both nodes to set up the overlay, and yields whether they have.
+    pub(super) async fn examine_member(self, overlay_is_ready: impl Future<Output = bool>) -> Vec<Finding> {
         let (Peer { name, mesh, api_port, .. }, mut faults) = (&self, Vec::new());
         let connect =
             |to: IpAddr| with_retries(move || async move { TcpStream::connect((to, *api_port)).await.ok() });
@@ -84,10 +89,14 @@ impl Peer {
             faults.extend(theirs.and_then(|theirs| skew(before, theirs, clock::wall())).map(|seconds| {
                 ("clock", format!("the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"))
             }));
-            if let Some(overlay) = self.overlay
-                && connect(overlay.address.into()).await.is_none()
-            {
-                faults.push(overlay_fault(name, overlay).await);
+            if let Some(overlay) = self.overlay {
+                // Only a probe that starts after the set-up says something about the port.
+                let is_ready = overlay_is_ready.await;
+                match connect(overlay.address.into()).await {
+                    Some(_) => {}
+                    None if is_ready => faults.push(overlay_fault(name, overlay).await),
+                    None => faults.push(overlay_not_ready(name)),
+                }
             }
         }
         if let Some(mtu) = mtu
@@ -121,6 +130,13 @@ pub(super) fn offload_advice(vxlan_port: u16) -> String {
 pub(super) async fn replies(echo: Option<Echo>, address: Ipv4Addr) -> bool {
     tokio::time::sleep(PING_TIMEOUT).await;
     echo.is_some_and(|echo| echo.answered().contains(&address))
+}
+
+fn overlay_not_ready(name: &str) -> (&'static str, String) {
+    let text = format!(
+        "the overlay to {name} is not ready yet: run 'skein doctor' in a minute. If this lasts, 'skein net check' shows what is missing"
+    );
+    ("overlay", text)
 }
 
 async fn overlay_fault(name: &str, Overlay { address, port }: Overlay) -> (&'static str, String) {

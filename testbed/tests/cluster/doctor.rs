@@ -175,6 +175,22 @@ fn pod_traffic_reveals_firewalls_and_the_printed_commands_fix_them() {
     assert_contains(&report(world), &["note  manager   systemd-networkd manages skx1"]);
 }
 
+/// Needs an overlay that carries nothing. Keeps the second node from applying its rules for a while.
+fn assert_unfinished_overlay_is_no_closed_port(world: &World) {
+    let take_over = "echo 'delete table inet skein; add table inet skein { flags owner; }'";
+    let script = format!("({take_over}; until [ -e /srv/done ]; do sleep 0.1; done) | nft -i");
+    let _owner = world.host(1).spawn(["sh", "-c", &script]).unwrap();
+    let is_stuck = || sh(world, 0, "skein describe node host2").contains("network-unavailable:NoSchedule");
+    world.until("host2 cannot apply its rules", is_stuck);
+
+    let found = report(world);
+    assert_contains(&found, &["overlay to host1 is not ready", "overlay to host2 is not ready"]);
+    assert!(!found.contains("is closed"), "{found}");
+
+    sh(world, 1, "touch /srv/done");
+    world.until("host2 recovers", || !is_stuck());
+}
+
 #[test]
 fn a_broken_overlay_is_diagnosed_and_killed_checks_leave_nothing() {
     let world = &empty_cluster("doctor-overlay");
@@ -201,6 +217,8 @@ fn a_broken_overlay_is_diagnosed_and_killed_checks_leave_nothing() {
     let found = report(world);
     assert_contains(&found, &["4789/udp is closed to or from host2", "pods on host2 (timed out)"]);
     assert!(!found.contains("VMware"), "{found}");
+
+    assert_unfinished_overlay_is_no_closed_port(world);
 
     // The blocked port keeps the test pods running for seconds.
     let start_doctor = || {

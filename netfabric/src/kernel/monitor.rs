@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::link::LinkMessage;
-use netlink_packet_route::neighbour::NeighbourMessage;
+use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use netlink_packet_route::route::RouteMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
@@ -149,6 +149,16 @@ impl Notifications {
     }
 
     fn take_entry(&mut self, message: &NeighbourMessage, there: bool) {
+        // Up to Linux 6.12, a new forwarding entry is announced twice: by the VXLAN driver, and then by generic code
+        // that omits the destination. The second message must not replace the first.
+        let has_destination = message
+            .attributes
+            .iter()
+            .any(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
+        if there && !has_destination {
+            return;
+        }
+
         let (index, (address, mac)) = (message.header.ifindex, read_entry(message));
         let there = there && is_permanent(message.header.state);
         match (message.header.family, address, mac) {
@@ -221,5 +231,64 @@ impl Drift {
         if notifications != known {
             self.see(format!("{what} {which}"));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink_packet_route::neighbour::NeighbourState;
+
+    use super::*;
+
+    const INDEX: u32 = 7;
+    const MAC: Mac = Mac([6, 1, 2, 3, 4, 5]);
+    const PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+
+    fn entry(destination: Option<Ipv4Addr>) -> NeighbourMessage {
+        let mut message = NeighbourMessage::default();
+        message.header.family = AddressFamily::Bridge;
+        message.header.ifindex = INDEX;
+        message.header.state = NeighbourState::Permanent;
+        message.attributes.push(NeighbourAttribute::LinkLayerAddress(MAC.0.to_vec()));
+        message.attributes.extend(destination.map(|address| NeighbourAttribute::Destination(address.into())));
+        message
+    }
+
+    /// The changes that these messages report, if the cached state has a forwarding entry to `PEER`.
+    fn changes(messages: [RouteNetlinkMessage; 2]) -> Vec<String> {
+        let link = LinkName::of_overlay(1);
+        let local = Ipv4Addr::new(192, 0, 2, 1).into();
+        let mut indexes = Indexes::from([(link.clone(), INDEX)]);
+
+        let mut observed = Observed::default();
+        observed.absorb(&Action::CreateOverlay {
+            link: link.clone(),
+            vni: 1,
+            local,
+            port: 4789,
+            mac: Mac::NONE,
+            mtu: 1450,
+        });
+        observed.absorb(&Action::PutForwarding { link, mac: MAC, to: PEER });
+
+        let mut notifications = Notifications::default();
+        for message in messages {
+            notifications.take_message(message);
+        }
+        notifications.against(&mut indexes, &mut observed).ours
+    }
+
+    #[test]
+    fn the_second_notification_of_older_kernels_neither_reports_nor_hides_a_change() {
+        use RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
+
+        let own = [NewNeighbour(entry(Some(PEER))), NewNeighbour(entry(None))];
+        assert_eq!(changes(own), [""; 0]);
+
+        let redirected = [NewNeighbour(entry(Some(Ipv4Addr::new(192, 0, 2, 9)))), NewNeighbour(entry(None))];
+        assert_eq!(changes(redirected), [format!("forwarding entry {MAC}")]);
+
+        let deleted = [DelNeighbour(entry(Some(PEER))), DelNeighbour(entry(None))];
+        assert_eq!(changes(deleted), [format!("forwarding entry {MAC}")]);
     }
 }

@@ -6,9 +6,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use crate::desired::{NetworkId, NodeName, PodUid, ServiceId};
+use crate::docker::{self, ChainUpdate, Iptables};
 use crate::encryption::{DevicePeer, PrivateKey, PublicKey};
 use crate::net::{Ipv4Net, LinkName, Mac};
-use crate::observed::{Flow, Frontend, PodEnd, Route};
+use crate::observed::{Flow, Frontend, PodEnd, Route, RoutingRule};
 use crate::table::{Chain, Element};
 
 /// The ordered changes of a pass, and the items already known to be impossible to configure.
@@ -49,6 +50,12 @@ pub enum Action {
     PutRoute { to: Ipv4Net, route: Route, replace: bool },
     /// Remove one of our routes.
     DeleteRoute { to: Ipv4Net, route: Route },
+    /// Add a routing rule.
+    AddRoutingRule(RoutingRule),
+    /// Remove one of our routing rules.
+    DeleteRoutingRule(RoutingRule),
+    /// Replace or remove the iptables chain that skein needs beside Docker.
+    UpdateForwardChain { variant: Iptables, update: ChainUpdate },
     /// Add or replace a permanent neighbour entry.
     PutNeighbour { link: LinkName, address: Ipv4Addr, mac: Mac },
     /// Remove a neighbour entry.
@@ -97,6 +104,13 @@ impl Action {
             Self::PutRoute { to, replace: true, .. } => format!("the route to {to} has the wrong target"),
             Self::PutRoute { to, .. } => format!("the route to {to} is missing"),
             Self::DeleteRoute { to, .. } => format!("the route to {to} is stale"),
+            Self::AddRoutingRule(rule) => format!("the routing rule {rule} is missing"),
+            Self::DeleteRoutingRule(rule) => format!("the routing rule {rule} is stale"),
+            Self::UpdateForwardChain { variant, update } => {
+                let fault =
+                    if update.rules.is_some() { "is missing, outdated or not last" } else { "is stale" };
+                format!("chain {} of {} {fault}", docker::CHAIN, variant.program())
+            }
             Self::PutNeighbour { link, address, mac } => {
                 format!("neighbour {address} on {link} is not {mac}")
             }

@@ -6,12 +6,13 @@
 
 pub(crate) mod iptables;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use crate::action::Condition;
 use crate::desired::Desired;
+use crate::docker::{FilterTable, Iptables};
 use crate::{drill, table};
 use iptables::LEGACY;
 
@@ -41,6 +42,22 @@ pub fn blocked(items: &[Value], desired: &Desired) -> Option<Condition> {
     let tunnels = desired.encryption.tunnels.iter().map(|tunnel| tunnel.port);
     let ports: Vec<_> = [desired.vxlan_port].into_iter().chain(tunnels).map(|port| (port, "udp")).collect();
     in_the_way(items, desired.networks.len(), &ports).map(Condition::NetworkBlocked)
+}
+
+/// Keeps a DROP policy that Docker has set from being reported: the agent lets its traffic pass that itself.
+pub fn ignore_dockers_policy(items: &mut [Value], tables: &BTreeMap<Iptables, FilterTable>) {
+    for chain in items.iter_mut().filter_map(|item| item.get_mut("chain")) {
+        let variant = match chain["family"].as_str() {
+            Some("ip") => Iptables::Nft,
+            Some(LEGACY) => Iptables::Legacy,
+            _ => continue,
+        };
+
+        let is_forward = chain["table"] == "filter" && chain["name"] == "FORWARD";
+        if is_forward && tables.get(&variant).is_some_and(FilterTable::has_dockers_policy) {
+            chain["policy"] = "accept".into();
+        }
+    }
 }
 
 /// Describes the blocking chains for a node with this number of networks. The suggested command also opens

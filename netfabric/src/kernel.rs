@@ -7,6 +7,7 @@ pub(crate) mod conntrack;
 pub(crate) mod ethtool;
 pub(crate) mod firewalls;
 pub(crate) mod host;
+pub(crate) mod iptables;
 pub(crate) mod monitor;
 pub(crate) mod nft;
 pub(crate) mod observe;

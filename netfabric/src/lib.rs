@@ -5,13 +5,15 @@
 //! nftables table, `dns` is the DNS server, `arp` announces addresses, `drill` isolates the node, and `overlap` checks whether a cluster's
 //! ranges fit a host.
 //!
-//! Other programs' interfaces, routes and rules are never touched, a second pass changes nothing, and traffic
-//! keeps flowing when the fabric is dropped. The crate knows nothing about Kubernetes.
+//! Other programs' interfaces, routes and rules are never touched; `docker` only adds a chain behind Docker's rules.
+//! A second pass changes nothing, and traffic keeps flowing when the fabric is dropped. The crate knows nothing about
+//! Kubernetes.
 
 pub(crate) mod action;
 pub mod arp;
 pub(crate) mod desired;
 pub mod dns;
+pub(crate) mod docker;
 pub mod drill;
 pub mod encryption;
 pub(crate) mod fabric;

@@ -62,8 +62,14 @@ pub fn is_our_link(name: &str) -> bool {
 
 /// The link group of all skein interfaces ("sk"). Together with the name, it identifies an interface as ours.
 pub const LINK_GROUP: u32 = 0x736b;
-/// The protocol number that marks skein's routes.
+/// The protocol number that marks skein's routes and routing rules.
 pub const ROUTE_PROTOCOL: u8 = 0x53;
+/// The sysctl without which packets are not forwarded.
+pub const FORWARDING_SYSCTL: &str = "net/ipv4/ip_forward";
+/// A number that the kernel only stores. Like the forwarding setting, it lasts until the next boot.
+pub const TAG_SYSCTL: &str = "net/ipv4/conf/lo/tag";
+/// The value of [`TAG_SYSCTL`] once skein has turned forwarding on: `0x736b`.
+pub const FORWARDING_TAG: &str = "29547";
 /// The label of addresses that we put on `lo`.
 pub const LOOPBACK_LABEL: &str = "lo:skein";
 /// The gateway address in every pod. No interface has it; a permanent neighbour entry resolves it.

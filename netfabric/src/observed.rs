@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use crate::action::{Action, Transaction};
 use crate::desired::{Desired, Endpoint, LocalPod, Network, Protocol};
+use crate::docker::{FilterTable, Iptables};
 use crate::encryption::Device;
 use crate::net::{Ipv4Net, LinkName, Mac};
 use crate::table::{Element, RuleId};
@@ -34,6 +35,12 @@ pub struct Observed {
     pub addresses: BTreeSet<(LinkName, Ipv4Addr)>,
     /// Our routes in the main table.
     pub routes: BTreeMap<Ipv4Net, Route>,
+    /// Our routing rules.
+    pub routing_rules: BTreeSet<RoutingRule>,
+    /// All other routing rules, in the order in which the kernel applies them.
+    pub foreign_rules: Vec<ForeignRule>,
+    /// The iptables `filter` tables that have Docker's chains or ours.
+    pub filter_tables: BTreeMap<Iptables, FilterTable>,
     /// Permanent neighbour entries on our interfaces.
     pub neighbours: BTreeMap<(LinkName, Ipv4Addr), Mac>,
     /// Forwarding entries on our overlay devices.
@@ -98,6 +105,38 @@ pub enum Route {
     Source { link: LinkName, source: Ipv4Addr },
     /// The network's unassigned addresses.
     Unreachable,
+}
+
+/// One of our routing rules, which looks up a range in the main table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RoutingRule {
+    pub to: Ipv4Net,
+    pub priority: u32,
+}
+
+impl fmt::Display for RoutingRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "to {} with priority {}", self.to, self.priority)
+    }
+}
+
+/// A routing rule of the kernel or of another program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForeignRule {
+    pub priority: u32,
+    pub role: RuleRole,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RuleRole {
+    /// Looks up every packet in the table of local addresses.
+    LocalTable,
+    /// Looks up every packet in the main table.
+    MainTable,
+    /// Applies only to packets in a VRF, which may use the cluster's ranges for other hosts.
+    Vrf,
+    /// Any other rule. It may divert the cluster's traffic.
+    Policy,
 }
 
 /// The end of a veth that is inside a pod.
@@ -225,6 +264,15 @@ impl Observed {
             Action::DeleteAddress { link, address } => drop(self.addresses.remove(&(link, address))),
             Action::PutRoute { to, route, .. } => drop(self.routes.insert(to, route)),
             Action::DeleteRoute { to, .. } => drop(self.routes.remove(&to)),
+            Action::AddRoutingRule(rule) => {
+                self.routing_rules.insert(rule);
+            }
+            Action::DeleteRoutingRule(rule) => {
+                self.routing_rules.remove(&rule);
+            }
+            Action::UpdateForwardChain { variant, update } => {
+                self.filter_tables.entry(variant).or_default().absorb(update);
+            }
             Action::PutNeighbour { link, address, mac } => {
                 self.neighbours.insert((link, address), mac);
             }

@@ -1,8 +1,10 @@
 //! The planner: a pure function from the desired and observed states to an ordered list of changes. It
 //! deletes only objects that `Observed` lists as skein's.
 
+mod forwarding;
 mod links;
 mod pods;
+mod routing_rules;
 pub(crate) mod rules;
 mod scope;
 mod services;
@@ -52,7 +54,10 @@ impl Planner {
         if !bypassed.is_empty() {
             draft.push(Subject::Rules, Action::ForgetBypassing { frontends: bypassed });
         }
+        forwarding::enable(&mut draft);
         wanted.settle(&mut draft);
+        routing_rules::settle(desired, observed, &mut draft);
+        forwarding::settle_chains(desired, observed, &mut draft);
         draft.table(changes.cleanup);
         draft.plan
     }

@@ -42,6 +42,8 @@ fn removes(action: &Action) -> bool {
         Action::DeleteLink { .. }
             | Action::DeleteAddress { .. }
             | Action::DeleteRoute { .. }
+            | Action::DeleteRoutingRule(_)
+            | Action::UpdateForwardChain { .. }
             | Action::DeleteNeighbour { .. }
             | Action::DeleteForwarding { .. }
     )

@@ -32,7 +32,7 @@ pub fn items(saved: &str) -> Vec<Value> {
 }
 
 /// Splits at spaces outside double quotes.
-fn words(line: &str) -> Vec<&str> {
+pub fn words(line: &str) -> Vec<&str> {
     let (mut quoted, mut escaped) = (false, false);
     let is_separator = |c: char| {
         quoted ^= c == '"' && !escaped;

@@ -8,16 +8,18 @@ use std::path::Path;
 
 use super::conntrack::{self, Translated, Which};
 use super::ethtool;
+use super::iptables;
 use super::nft::{NftError, Session};
 use super::observe::{self, Indexes};
 use super::pod;
 use super::rtnl::neighbours::{self, NeighbourInfo};
 use super::rtnl::routes::{self, RouteInfo};
-use super::rtnl::{Routing, addresses, links};
+use super::rtnl::{Routing, addresses, links, rules};
 use super::socket::Requester;
 use super::wireguard;
 use crate::action::Action;
 use crate::desired::{Desired, Protocol};
+use crate::docker;
 use crate::net::{HELD_LABEL, Ipv4Net, LOOPBACK_LABEL, LinkName};
 use crate::observed::{Flow, Frontend, Route};
 use crate::table::script;
@@ -40,6 +42,9 @@ pub enum ApplyError {
     /// A WireGuard device could not be created.
     #[error("{}", wireguard::creation_error(.0))]
     Wireguard(io::Error),
+    /// Our chain behind Docker's rules could not be changed.
+    #[error("cannot update the iptables chain {chain}, which pods need beside Docker: {0}", chain = docker::CHAIN)]
+    Iptables(#[source] io::Error),
     /// The rules could not be changed.
     #[error(transparent)]
     Table(#[from] NftError),
@@ -150,6 +155,17 @@ impl Tools<'_> {
             Action::ForgetBypassing { frontends } => {
                 let done = self.forget_bypassing(frontends);
                 self.said("delete tracked UDP flows".to_owned(), done)
+            }
+            Action::AddRoutingRule(rule) => {
+                let done = present_is_fine(rules::add(self.route, *rule));
+                self.said(format!("add the routing rule {rule}"), done)
+            }
+            Action::DeleteRoutingRule(rule) => {
+                let done = absent_is_fine(rules::delete(self.route, *rule));
+                self.said(format!("remove the routing rule {rule}"), done)
+            }
+            Action::UpdateForwardChain { variant, update } => {
+                iptables::update(*variant, update).map_err(ApplyError::Iptables)
             }
             Action::PutRoute { .. } | Action::DeleteRoute { .. } => self.apply_route(action),
             _ => self.apply_entry(action),

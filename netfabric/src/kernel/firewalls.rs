@@ -5,20 +5,25 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
+use super::iptables::filter_tables;
 use super::nft;
 use crate::firewall::{self, Hook, iptables};
 use crate::table::read;
 
 /// Finds iptables-legacy chains that drop pod traffic, and a command that allows it and opens `ports`.
 pub fn legacy_firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
-    firewall::in_the_way(&legacy_rules(), 1, ports)
+    let mut rules = legacy_rules();
+    firewall::ignore_dockers_policy(&mut rules, &filter_tables(&[]));
+    firewall::in_the_way(&rules, 1, ports)
 }
 
 /// For traffic that is known to fail: the chains at this hook that can drop packets, and a command that allows
 /// pod traffic through them.
 pub fn suspected_firewall(hook: Hook) -> Option<String> {
-    let listed = nft::list(&["ruleset"]).ok().flatten().and_then(|text| read::items(&text));
-    firewall::suspects(&[listed.unwrap_or_default(), legacy_rules()].concat(), hook)
+    let mut rules = [nft_rules(), legacy_rules()].concat();
+    let tables = filter_tables(&rules);
+    firewall::ignore_dockers_policy(&mut rules, &tables);
+    firewall::suspects(&rules, hook)
 }
 
 /// The tables with input or forward chains that this machine's nft cannot list.
@@ -26,6 +31,11 @@ pub fn unreadable_tables() -> Vec<String> {
     let mut tables = nft::filtering_tables().unwrap_or_default();
     tables.retain(|(family, name)| nft::list(&["table", family, name]).is_err());
     tables.into_iter().map(|(family, name)| format!("{family} {name}")).collect()
+}
+
+fn nft_rules() -> Vec<Value> {
+    let listed = nft::list(&["ruleset"]).ok().flatten();
+    listed.and_then(|text| read::items(&text)).unwrap_or_default()
 }
 
 fn legacy_rules() -> Vec<Value> {

@@ -10,6 +10,7 @@ use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::link::LinkMessage;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use netlink_packet_route::route::RouteMessage;
+use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 
@@ -18,13 +19,15 @@ use super::rtnl::addresses::read_address;
 use super::rtnl::links::{LinkInfo, read_link};
 use super::rtnl::neighbours::{is_permanent, read_entry};
 use super::rtnl::routes::{read_route, read_target};
+use super::rtnl::rules::{RuleInfo, read_rule};
 use super::socket::{Listener, Raw};
 use crate::action::Action;
 use crate::net::{Ipv4Net, LINK_GROUP, LinkName, Mac};
-use crate::observed::Observed;
+use crate::observed::{Observed, RoutingRule};
 use crate::table::NAME;
 
-const ROUTE_GROUPS: u32 = 1 | 1 << 2 | 1 << 4 | 1 << 6; // RTMGRP_LINK, _NEIGH, _IPV4_IFADDR, _IPV4_ROUTE
+// RTMGRP_LINK, _NEIGH, _IPV4_IFADDR, _IPV4_ROUTE and _IPV4_RULE.
+const ROUTE_GROUPS: u32 = 1 | 1 << 2 | 1 << 4 | 1 << 6 | 1 << 7;
 const NFTABLES_GROUP: u32 = 1 << (7 - 1); // NFNLGRP_NFTABLES
 
 /// Sockets that collect the kernel's notifications.
@@ -53,7 +56,10 @@ struct Notifications {
     routes: BTreeMap<Ipv4Net, bool>,
     neighbours: BTreeMap<(u32, Ipv4Addr), Option<Mac>>,
     forwarding: BTreeMap<(u32, Mac), Option<Ipv4Addr>>,
+    routing_rules: BTreeMap<RoutingRule, bool>,
+    foreign_routing_rules: bool,
     table: bool,
+    iptables_filter: bool,
     rules: bool,
     lost: bool,
 }
@@ -84,7 +90,9 @@ impl Monitor {
         let rules = self.netfilter.drain(|message| {
             if foreign(&message) {
                 notifications.rules = true;
-                notifications.table |= is_about_our_table(message.payload());
+                notifications.table |= is_about_table(message.payload(), libc::NFPROTO_INET, NAME);
+                notifications.iptables_filter |=
+                    is_about_table(message.payload(), libc::NFPROTO_IPV4, "filter");
             }
         });
         notifications.lost = !whole || rules.is_err();
@@ -93,10 +101,10 @@ impl Monitor {
 }
 
 /// The first attribute (always type 1) of every message about a table or its contents is the table's name.
-fn is_about_our_table(payload: &[u8]) -> bool {
-    let length = 4 + NAME.len() as u16 + 1;
-    let attribute = [&length.to_ne_bytes(), &1u16.to_ne_bytes(), NAME.as_bytes(), &[0]].concat();
-    payload.first() == Some(&(libc::NFPROTO_INET as u8))
+fn is_about_table(payload: &[u8], family: i32, name: &str) -> bool {
+    let length = 4 + name.len() as u16 + 1;
+    let attribute = [&length.to_ne_bytes(), &1u16.to_ne_bytes(), name.as_bytes(), &[0]].concat();
+    payload.first() == Some(&(family as u8))
         && payload.get(4..).is_some_and(|rest| rest.starts_with(&attribute))
 }
 
@@ -119,6 +127,8 @@ impl Notifications {
             RouteNetlinkMessage::DelRoute(route) => self.take_route(&route, false),
             RouteNetlinkMessage::NewNeighbour(entry) => self.take_entry(&entry, true),
             RouteNetlinkMessage::DelNeighbour(entry) => self.take_entry(&entry, false),
+            RouteNetlinkMessage::NewRule(rule) => self.take_rule(&rule, true),
+            RouteNetlinkMessage::DelRule(rule) => self.take_rule(&rule, false),
             RouteNetlinkMessage::NewAddress(address) => {
                 self.addresses
                     .extend(read_address(address).map(|found| ((found.index, found.address), true)));
@@ -145,6 +155,13 @@ impl Notifications {
         let ours = read_route(message).is_some();
         if let Some(to) = read_target(message).filter(|_| ours || there) {
             self.routes.insert(to, ours && there);
+        }
+    }
+
+    fn take_rule(&mut self, message: &RuleMessage, there: bool) {
+        match read_rule(message) {
+            RuleInfo::Ours(rule) => _ = self.routing_rules.insert(rule, there),
+            RuleInfo::Foreign(_) => self.foreign_routing_rules = true,
         }
     }
 
@@ -214,6 +231,14 @@ impl Notifications {
             let Some(name) = on(index).filter(|name| observed.links.contains_key(name)) else { continue };
             drift.compare("forwarding entry", mac, to, observed.forwarding.get(&(name, mac)).copied());
         }
+        for (rule, there) in self.routing_rules {
+            drift.compare("routing rule", rule, there, observed.routing_rules.contains(&rule));
+        }
+
+        // Our routing rules follow those of other programs, and our iptables chain follows Docker's networks.
+        drift.unknown |= self.foreign_routing_rules;
+        drift.unknown |= self.iptables_filter && !observed.filter_tables.is_empty();
+
         if self.table {
             drift.see(format!("nft table inet {NAME}"));
         }

@@ -1,8 +1,8 @@
 //! Reads the kernel's network state into `Observed`.
 //!
-//! This is the only place that determines what skein owns: interfaces by name and group, routes by protocol
-//! number, addresses by interface or label, and the table by name. Nothing else may enter the fields of
-//! `Observed` that plans delete from.
+//! This is the only place that determines what skein owns: interfaces by name and group, routes and routing
+//! rules by protocol number, addresses by interface or label, and the table and the iptables chain by name. Nothing
+//! else may enter the fields of `Observed` that plans delete from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,18 +15,19 @@ use serde_json::Value;
 use super::nft::{self, NftError};
 use super::rtnl::links::{self, LinkInfo};
 use super::rtnl::routes::{self, RouteInfo};
+use super::rtnl::rules::RuleInfo;
 use super::rtnl::{Routing, addresses, neighbours};
 use super::socket::Requester;
-use super::{conntrack, ethtool, pod, wireguard};
+use super::{conntrack, ethtool, iptables, pod, wireguard};
 use crate::action::Condition;
 use crate::desired::{Desired, Protocol};
 use crate::firewall;
-use crate::net::{HELD_LABEL, LINK_GROUP, LOOPBACK_LABEL, LinkName};
+use crate::net::{FORWARDING_SYSCTL, HELD_LABEL, LINK_GROUP, LOOPBACK_LABEL, LinkName, TAG_SYSCTL};
 use crate::observed::{Flow, Frontend, Link, LinkKind, Observed, PodEnd, Route, Underlay};
 use crate::table::{Element, NAME, read};
 
 /// The sysctls that are read.
-pub const SYSCTLS: &[&str] = &["net/ipv4/ip_forward"];
+pub const SYSCTLS: &[&str] = &[FORWARDING_SYSCTL, TAG_SYSCTL];
 
 /// Why the kernel's state could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +70,7 @@ pub fn observe(
     take_addresses(&mut observed, route, &links)?;
     take_offload(&mut observed, &links, desired);
     take_routes(&mut observed, route, &names)?;
+    take_routing_rules(&mut observed, route)?;
     take_entries(&mut observed, route, &names)?;
     take_pods(&mut observed, &links, desired);
     for (name, _) in observed.links.iter().filter(|(_, link)| link.kind == LinkKind::Wireguard) {
@@ -81,8 +83,10 @@ pub fn observe(
             observed.sysctls.insert((*path).to_owned(), value.trim().to_owned());
         }
     }
-    let rules = rules()?;
+    let mut rules = rules()?;
     observed.table = read::parse(&rules);
+    observed.filter_tables = iptables::filter_tables(&rules);
+    firewall::ignore_dockers_policy(&mut rules, &observed.filter_tables);
     take_flows(&mut observed, netfilter, desired)?;
     let indexes = names.into_iter().map(|(index, name)| (name, index)).collect();
     Ok(Observation {
@@ -95,7 +99,14 @@ pub fn observe(
 /// Finds other programs' chains that drop pod traffic, and a command that allows it and opens `ports`.
 /// Blocks.
 pub fn firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
-    rules().map_or_else(|error| Some(error.to_string()), |rules| firewall::in_the_way(&rules, 1, ports))
+    let mut rules = match rules() {
+        Ok(rules) => rules,
+        Err(error) => return Some(error.to_string()),
+    };
+
+    let tables = iptables::filter_tables(&rules);
+    firewall::ignore_dockers_policy(&mut rules, &tables);
+    firewall::in_the_way(&rules, 1, ports)
 }
 
 /// All nftables rules on the host, or only skein's if nft cannot print another program's as JSON.
@@ -165,6 +176,18 @@ fn take_routes(
 ) -> Result<(), ObserveError> {
     let routes = routes::list(route).map_err(|error| ObserveError::Netlink("routes", error))?;
     observed.routes.extend(routes.iter().map(|found| (found.to, read_route(found, names))));
+    Ok(())
+}
+
+fn take_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(), ObserveError> {
+    let rules =
+        super::rtnl::rules::list(route).map_err(|error| ObserveError::Netlink("routing rules", error))?;
+    for rule in rules {
+        match rule {
+            RuleInfo::Ours(rule) => _ = observed.routing_rules.insert(rule),
+            RuleInfo::Foreign(rule) => observed.foreign_rules.push(rule),
+        }
+    }
     Ok(())
 }
 

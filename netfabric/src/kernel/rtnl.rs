@@ -5,6 +5,7 @@ pub(crate) mod addresses;
 pub(crate) mod links;
 pub(crate) mod neighbours;
 pub(crate) mod routes;
+pub(crate) mod rules;
 
 use std::future::Future;
 use std::io;

@@ -15,8 +15,6 @@ use crate::observed::{Link, LinkKind, Observed, PodEnd, Route};
 
 /// The overlay's MTU while the underlay interface is unknown.
 const FALLBACK_MTU: u32 = 1500 - VXLAN_OVERHEAD;
-/// Kernel settings without which packets are not forwarded.
-const SYSCTLS: &[(&str, &str)] = &[("net/ipv4/ip_forward", "1")];
 /// The driver of VMware's network card, which sends VXLAN packets with wrong checksums on some hosts.
 const BROKEN_OFFLOAD: &str = "vmxnet3";
 
@@ -272,12 +270,6 @@ impl Wanted {
 
     /// Plans everything else, in dependency order.
     pub fn settle(&self, draft: &mut Draft) {
-        for (path, value) in SYSCTLS {
-            if draft.after.sysctls.get(*path).is_none_or(|current| current != value) {
-                let action = Action::SetSysctl { path: (*path).to_owned(), value: (*value).to_owned() };
-                draft.push(Subject::Node, action);
-            }
-        }
         // Before any forwarding entry names a tunnel address, which would otherwise take the default route.
         self.put_routes(self.routes.get_key_value(&encryption::RANGE), draft);
         self.tunnels.iter().for_each(|tunnel| tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft));

@@ -90,6 +90,8 @@ async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
     world.nodes[1].netns.sh("nft 'add table netdev wire; add counter netdev wire clear
         add chain netdev wire in { type filter hook ingress device u0 priority 0; }
         add rule netdev wire in udp dport 4789 counter name clear'");
+    // A VPN must not divert the tunnel addresses either.
+    world.nodes[0].netns.sh(crate::vpn::EXIT_NODE);
     let phases: [((&[Slot], _, _), _); 9] = [
         ((&[First], None, false), Some(Some(First))),
         ((&[First], Some(First), false), None),

@@ -7,6 +7,7 @@
     reason = "a test may panic, starts clients and servers as threads, and measures time"
 )]
 
+mod docker;
 mod encryption;
 mod foreign_rules;
 mod harness;
@@ -17,3 +18,4 @@ mod pods;
 mod raw_sockets;
 mod robust;
 mod services;
+mod vpn;

@@ -95,7 +95,7 @@ async fn external_damage_is_repaired() {
 }
 
 /// Waits for the fabric to report an external change, then runs a pass.
-async fn told(world: &mut World, what: &str) -> Report {
+pub async fn told(world: &mut World, what: &str) -> Report {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
     let told = tokio::time::timeout(Duration::from_secs(10), fabric.disturbed()).await;
     assert!(told.is_ok(), "{what}: nobody heard of it");
@@ -109,7 +109,7 @@ async fn mended(world: &mut World, what: &str) {
 }
 
 /// Asserts that the fabric reports no further changes.
-async fn quiet(world: &World, what: &str) {
+pub async fn quiet(world: &World, what: &str) {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
     let told = tokio::time::timeout(Duration::from_millis(300), fabric.disturbed()).await;
     assert!(told.is_err(), "{what} disturbs the fabric");

@@ -322,6 +322,16 @@ fn power_cuts(play: &Playground) {
     play.ok("reboot host1");
     play.on("host1", "test ! -e /run/volatile -a -e /var/lib/skein/durable");
     play.wait_ready(3);
+
+    // Power returns to all nodes at once.
+    for node in ["host1", "host2", "host3"] {
+        play.ok(&format!("kill {node}"));
+    }
+    assert_eq!(play.ok("start"), "start host1 host2 host3");
+    play.wait_ready(3);
+    until("the last write", || {
+        play.skein("get configmap written").output().unwrap().status.success().then_some(())
+    });
 }
 
 fn membership(play: &Playground) {

@@ -11,7 +11,7 @@ use scenario::fault::{Fault, Group, Target};
 use super::driver::{TIMEOUT, lock};
 use super::error::ClusterError;
 use super::network::Cut;
-use super::nodes::{FILLER, Node, Nodes};
+use super::nodes::{FILLER, Node, Nodes, in_parallel};
 use crate::host::Host;
 
 const AWAKE: &[NodeState] = &[Running, AgentStopped];
@@ -38,6 +38,7 @@ impl Nodes {
                 let (groups, description) = (groups.collect(), description.clone());
                 self.network.cut(Cut { groups, one_way: *one_way, port: *port, description })?;
             }
+            Fault::Start { .. } => in_parallel(&hosts, |host| self.start(host))?,
             Fault::Heal { all } => hosts = self.heal(*all)?,
             Fault::Add => {
                 let host = self.boot_new()?;
@@ -130,7 +131,6 @@ impl Nodes {
     fn apply(&self, fault: &Fault, host: &Host) -> Result<(), ClusterError> {
         match fault {
             Fault::Kill { .. } => self.power_off(host),
-            Fault::Start { .. } => self.start(host),
             Fault::Reboot { .. } => self.power_off(host).and_then(|()| self.power_on(host)),
             Fault::Pause { .. } => {
                 self.change(host, |node| node.paused = true);
@@ -150,7 +150,11 @@ impl Nodes {
                 self.apply_disk_faults(host)
             }
             Fault::FillDisk { .. } => self.fill_disk(host),
-            Fault::Partition { .. } | Fault::Heal { .. } | Fault::Add | Fault::Remove { .. } => Ok(()),
+            Fault::Start { .. }
+            | Fault::Partition { .. }
+            | Fault::Heal { .. }
+            | Fault::Add
+            | Fault::Remove { .. } => Ok(()),
         }
     }
 
@@ -191,7 +195,7 @@ impl Nodes {
         }
         let stopped = self.hosts_in(&[Paused, Down, AgentStopped]);
         self.hosts_in(&[Paused]).into_iter().try_for_each(|host| self.resume(host))?;
-        self.hosts_in(STOPPED).into_iter().try_for_each(|host| self.start(host))?;
+        in_parallel(self.hosts_in(STOPPED), |host| self.start(host))?;
         Ok(stopped)
     }
 

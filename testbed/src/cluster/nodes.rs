@@ -42,15 +42,25 @@ pub struct Nodes {
     pub is_bare: bool,
 }
 
+/// Acts on all nodes at once, and returns the first error after all have finished.
+pub fn in_parallel<T: Send>(
+    nodes: impl IntoIterator<Item = T>,
+    act: impl Fn(T) -> Result<(), ClusterError> + Sync,
+) -> Result<(), ClusterError> {
+    clock::threads(|scope| {
+        let threads: Vec<_> = nodes.into_iter().map(|node| scope.spawn(|| act(node))).collect();
+
+        for thread in threads {
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
+        Ok(())
+    })
+}
+
 impl Nodes {
     pub fn form(&self, count: usize) -> Result<(), ClusterError> {
         let hosts = &self.bed.hosts()[..count];
-        clock::threads(|scope| {
-            let boots: Vec<_> = hosts.iter().map(|host| scope.spawn(|| self.power_on(host))).collect();
-            boots
-                .into_iter()
-                .try_for_each(|boot| boot.join().unwrap_or_else(|e| std::panic::resume_unwind(e)))
-        })?;
+        in_parallel(hosts, |host| self.power_on(host))?;
         self.driver.ok(&hosts[0], &["skein", "init"], &[], self.scaled(TIMEOUT))?;
         hosts[1..].iter().try_for_each(|host| self.join(host))?;
         hosts.iter().try_for_each(|host| self.wait_ready(host))?;
@@ -227,5 +237,27 @@ impl Nodes {
             self.change(host, |node| node.has_filler = false);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn nodes_are_acted_on_at_once_and_one_failure_stops_no_other() {
+        let begun = AtomicUsize::new(0);
+
+        let result = in_parallel(0..3, |node| {
+            begun.fetch_add(1, Ordering::SeqCst);
+            let all_have_begun = || (begun.load(Ordering::SeqCst) == 3).then_some(());
+            clock::poll(TIMEOUT, Duration::from_millis(1), all_have_begun).unwrap();
+
+            if node == 0 { Err(ClusterError::NoAgent) } else { Ok(()) }
+        });
+
+        assert!(matches!(result, Err(ClusterError::NoAgent)));
     }
 }

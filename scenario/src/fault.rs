@@ -12,7 +12,7 @@ const TARGET: &str = "A node's name, or leader, follower or random";
 #[derive(Debug, Clone, PartialEq, Subcommand, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Fault {
-    /// Cut a node's power. Its disk is kept.
+    /// Cut a node's power. What it had not synced to its disk is lost.
     Kill {
         #[arg(help = TARGET)]
         target: Target,

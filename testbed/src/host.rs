@@ -4,6 +4,7 @@
 mod agent;
 mod command;
 mod link;
+mod power_cut;
 
 use std::fs;
 use std::io;
@@ -30,6 +31,8 @@ use link::Link;
 
 const BOOT_LIMIT: Duration = Duration::from_secs(10);
 const DEATH_LIMIT: Duration = Duration::from_secs(10);
+/// The path of the agent's data inside a host.
+const DATA_DIRECTORY: &str = "/var/lib/skein";
 /// The path of the skein binary inside a host.
 const SKEIN: &str = "/usr/local/bin/skein";
 
@@ -249,7 +252,7 @@ impl Host {
         let bind = |source: PathBuf, target: &str, writable| Bind { source, target: target.into(), writable };
         let skein = self.shared.skein.clone();
         let mut binds = vec![
-            bind(self.data_path(), "/var/lib/skein", true),
+            bind(self.data_path(), DATA_DIRECTORY, true),
             bind(self.srv_path(), "/srv", true),
             bind(self.shared.program.clone(), "/usr/local/bin/testbed", false),
         ];

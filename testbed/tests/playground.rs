@@ -309,8 +309,23 @@ fn stops(play: &Playground) {
     play.wait_ready(3);
 }
 
+/// Writes two files on host1, and syncs one. The kernel would write the other back after 30 seconds.
+fn write_before_power_cut(play: &Playground, name: &str) {
+    // An agent that unpacks an image syncs the whole file system.
+    play.ok("stop-agent host1");
+    play.on(
+        "host1",
+        &format!("cd /var/lib/skein && echo unsynced >{name}.1 && echo synced >{name}.2 && sync {name}.2 ."),
+    );
+}
+
+fn assert_only_synced_data_is_kept(play: &Playground, name: &str) {
+    assert_eq!(play.on("host1", &format!("cat /var/lib/skein/{name}.*")), "synced");
+}
+
 fn power_cuts(play: &Playground) {
-    play.on("host1", "touch /run/volatile /var/lib/skein/durable");
+    play.on("host1", "touch /run/volatile");
+    write_before_power_cut(play, "killed");
     play.ok("kill host1");
     assert!(!play.pings("outside", "10.77.0.11"));
     assert_eq!(play.state("host1"), "down");
@@ -318,9 +333,13 @@ fn power_cuts(play: &Playground) {
     ok(play.program("kubectl").args(["--kubeconfig", "kubeconfig", "create", "configmap", "written"]));
     ok(&mut play.skein("get configmap written"));
     assert_eq!(play.hit("start random"), "host1");
-    play.on("host1", "test ! -e /run/volatile -a -e /var/lib/skein/durable && touch /run/volatile");
+    assert_only_synced_data_is_kept(play, "killed");
+
+    play.on("host1", "test ! -e /run/volatile && touch /run/volatile");
+    write_before_power_cut(play, "rebooted");
     play.ok("reboot host1");
-    play.on("host1", "test ! -e /run/volatile -a -e /var/lib/skein/durable");
+    play.on("host1", "test ! -e /run/volatile");
+    assert_only_synced_data_is_kept(play, "rebooted");
     play.wait_ready(3);
 
     // Power returns to all nodes at once.

@@ -20,7 +20,7 @@ pub enum DriverKind {
     /// Linux namespaces on this machine's kernel. Starts in seconds.
     #[default]
     Namespaces,
-    /// Virtual machines. A killed node also loses its page cache.
+    /// Virtual machines, each with its own kernel and systemd.
     Qemu,
 }
 
@@ -28,7 +28,7 @@ pub enum DriverKind {
 pub trait Driver: Send + Sync {
     /// Returns when the node can run commands. Its disk is created at the first boot.
     fn power_on(&self, host: &Host) -> Result<(), ClusterError>;
-    /// Cuts the power: peers get no FIN, RST or ICMP error.
+    /// Cuts the power: peers get no FIN, RST or ICMP error, and what was not synced is lost.
     fn power_off(&self, host: &Host) -> Result<(), ClusterError>;
     fn is_on(&self, host: &Host) -> bool;
     fn set_paused(&self, host: &Host, paused: bool) -> Result<(), ClusterError>;

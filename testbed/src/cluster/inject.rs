@@ -180,7 +180,7 @@ impl Nodes {
     fn fill_disk(&self, host: &Host) -> Result<(), ClusterError> {
         let script = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
             while fallocate -o "$(stat -c %s "$0")" -l $size "$0" 2>/dev/null; do :; done
-        done; [ "$(stat -f -c %a "$0")" -lt 256 ]"#;
+        done; sync "$0" && [ "$(stat -f -c %a "$0")" -lt 256 ]"#;
         self.change(host, |node| (node.full_disk, node.has_filler) = (true, true));
         self.driver.ok(host, &["sh", "-c", script, FILLER], &[], self.scaled(TIMEOUT)).map(drop)
     }

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use super::driver::{self, AGENT_SOCKET, Driver};
 use super::error::{ClusterError, at};
 use crate::bed::Bed;
-use crate::host::{Host, Kind};
+use crate::host::Host;
 use crate::process::Output;
 use crate::wire::Bind;
 
@@ -58,6 +58,7 @@ impl Driver for Namespaces {
             let options = ["-q", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"];
             driver::tool(host, "mkfs.ext4", "e2fsprogs", |mkfs| mkfs.args(options).arg(&disk))?;
         }
+        host.wait_for_disk_release()?;
         host.boot()?;
         host.ok(["ip", "link", "set", "eth0", "address", &driver::hardware_address(host)])?;
         if !self.proxy.is_empty() {
@@ -67,7 +68,7 @@ impl Driver for Namespaces {
     }
 
     fn power_off(&self, host: &Host) -> Result<(), ClusterError> {
-        Ok(host.kill(Kind::Silent)?)
+        Ok(host.cut_power()?)
     }
 
     fn is_on(&self, host: &Host) -> bool {

@@ -233,7 +233,9 @@ impl Nodes {
         let node = self.change(host, |node| node.clone());
         self.driver.slow_disk(host, node.slow_disk.map_or(Duration::ZERO, |delay| delay.0))?;
         if node.has_filler && !node.full_disk {
-            self.driver.ok(host, &["rm", "-f", FILLER], &[], self.scaled(TIMEOUT))?;
+            // Without the sync, a power cut would bring the file back.
+            let script = r#"rm -f "$0" && sync "${0%/*}""#;
+            self.driver.ok(host, &["sh", "-c", script, FILLER], &[], self.scaled(TIMEOUT))?;
             self.change(host, |node| node.has_filler = false);
         }
         Ok(())

@@ -1,0 +1,51 @@
+//! Kills a host so that its disk image keeps only what had been written to it.
+//!
+//! An unmount writes the page cache back, so the file system must be shut down first. The shutdown makes every
+//! call fail, which no process of the host may live to see. The host's mounts are therefore kept past its death.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::Duration;
+
+use super::{DATA_DIRECTORY, Host, HostError, Kind};
+use crate::{clock, sys};
+
+const RELEASE_LIMIT: Duration = Duration::from_secs(60);
+
+impl Host {
+    /// Kills a host that has a disk image. Peers get no FIN, RST or ICMP error, and unsynced data is lost.
+    pub(crate) fn cut_power(&self) -> Result<(), HostError> {
+        let init = self.init_pid()?;
+        let open = |path: String| File::open(path).map_err(|source| self.io("holding its mounts", source));
+        // Holding only the disk is not enough: unmounting an overlay also syncs the file system below it.
+        let mounts = open(format!("/proc/{init}/ns/mnt"))?;
+        let data = open(format!("/proc/{init}/root{DATA_DIRECTORY}"))?;
+
+        self.kill(Kind::Silent)?;
+        sys::shut_down_filesystem(&data).map_err(|source| self.io("shutting down its disk", source))?;
+
+        // Closing the files unmounts everything, which can block, for example on an NFS volume.
+        let unmount = clock::thread("testbed-unmount", move || drop((data, mounts)));
+        unmount.map(drop).map_err(|source| self.io("unmounting its disk", source))
+    }
+
+    /// Waits until the previous boot's file system is gone. Until then, `mount` would reuse its loop device, and
+    /// with it the file system that was shut down.
+    pub(crate) fn wait_for_disk_release(&self) -> Result<(), HostError> {
+        let image = self.disk_path();
+        let is_released = || (!has_loop_device(&image)).then_some(());
+
+        clock::poll(RELEASE_LIMIT, Duration::from_millis(5), is_released).ok_or_else(|| HostError::Late {
+            host: self.name.clone(),
+            what: "release its disk",
+            limit: RELEASE_LIMIT,
+        })
+    }
+}
+
+fn has_loop_device(image: &Path) -> bool {
+    let devices = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    devices
+        .filter_map(|device| fs::read_to_string(device.path().join("loop/backing_file")).ok())
+        .any(|backing_file| Path::new(backing_file.trim_end()) == image)
+}

@@ -78,7 +78,7 @@ pub enum Fault {
         /// For example 100ms.
         time: Span,
     },
-    /// Use up the free space of a node's disk.
+    /// Use up the free space of a node's disk, and the reserve of its store.
     FillDisk {
         #[arg(help = TARGET)]
         target: Target,

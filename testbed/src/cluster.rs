@@ -8,6 +8,7 @@ mod distance;
 mod driver;
 mod error;
 pub mod forward;
+mod full_disk;
 mod inject;
 mod namespaces;
 mod network;
@@ -112,7 +113,15 @@ impl Cluster {
             )?),
         };
         let (network, nodes) = (Network::new(Arc::clone(&bed)), vec![Node::default(); config.nodes]);
-        let inner = Nodes { network, driver, bed, records: nodes.into(), injecting: Mutex::new(()), is_bare };
+        let inner = Nodes {
+            network,
+            driver,
+            bed,
+            records: nodes.into(),
+            injecting: Mutex::new(()),
+            has_ballast: Mutex::new(false),
+            is_bare,
+        };
         let mut cluster = Cluster { listeners: Vec::new(), inner: Arc::new(inner) };
         let listen = |address: Ipv4Addr, port: u16| {
             let bound = cluster.outside().within(|| TcpListener::bind((address, port)));

@@ -270,10 +270,22 @@ fn bad_disks(play: &Playground) {
     until("a fast sync", || sync().filter(|took| *took < Duration::from_secs(2)));
 
     let write = || play.try_on("host3", "head -c 20M /dev/zero >/var/lib/skein/probe");
+    let is_store_full = || text(play.try_on("host3", "skein node ls")).contains("disk full");
     play.ok("fill-disk host3");
+    assert!(is_store_full());
+    assert!(!play.on("host1", "skein get configmaps -A").contains("ballast"));
     assert!(String::from_utf8_lossy(&write().stderr).contains("No space left"));
     let image = std::fs::metadata(play.path("cluster/host3/disk")).unwrap();
     assert!(std::os::unix::fs::MetadataExt::blocks(&image) * 512 < 1 << 30, "the machine's disk is spared");
+    play.ok("heal");
+    until("the store to recover", || {
+        (!play.on("host3", "skein node ls").contains("disk full")).then_some(())
+    });
+
+    play.ok("fill-disk host3");
+    play.ok("reboot host3");
+    until("a full store after the reboot", || is_store_full().then_some(()));
+
     // A node that is down during `heal` gets its space back when it starts.
     play.ok("kill host3");
     play.ok("heal --all");

@@ -11,7 +11,7 @@ use scenario::fault::{Fault, Group, Target};
 use super::driver::{TIMEOUT, lock};
 use super::error::ClusterError;
 use super::network::Cut;
-use super::nodes::{FILLER, Node, Nodes, in_parallel};
+use super::nodes::{Node, Nodes, in_parallel};
 use crate::host::Host;
 
 const AWAKE: &[NodeState] = &[Running, AgentStopped];
@@ -39,7 +39,10 @@ impl Nodes {
                 self.network.cut(Cut { groups, one_way: *one_way, port: *port, description })?;
             }
             Fault::Start { .. } => in_parallel(&hosts, |host| self.start(host))?,
-            Fault::Heal { all } => hosts = self.heal(*all)?,
+            Fault::Heal { all } => {
+                hosts = self.heal(*all)?;
+                self.delete_leftover_ballast();
+            }
             Fault::Add => {
                 let host = self.boot_new()?;
                 // Other faults, above all `heal`, must not wait for a join or a drain.
@@ -174,15 +177,6 @@ impl Nodes {
         self.driver.set_paused(host, false)?;
         self.change(host, |node| node.paused = false);
         self.apply_disk_faults(host)
-    }
-
-    /// Allocates ever smaller chunks until not even one block is left.
-    fn fill_disk(&self, host: &Host) -> Result<(), ClusterError> {
-        let script = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
-            while fallocate -o "$(stat -c %s "$0")" -l $size "$0" 2>/dev/null; do :; done
-        done; sync "$0" && [ "$(stat -f -c %a "$0")" -lt 256 ]"#;
-        self.change(host, |node| (node.full_disk, node.has_filler) = (true, true));
-        self.driver.ok(host, &["sh", "-c", script, FILLER], &[], self.scaled(TIMEOUT)).map(drop)
     }
 
     /// Returns the nodes that it started or resumed.

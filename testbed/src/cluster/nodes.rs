@@ -15,8 +15,6 @@ use crate::clock;
 use crate::host::Host;
 
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The file that `fill-disk` creates.
-pub const FILLER: &str = "/var/lib/skein/testbed-filler";
 
 /// The faults and changes that have been applied to a node.
 #[derive(Debug, Clone, Default)]
@@ -39,6 +37,8 @@ pub struct Nodes {
     pub records: Mutex<Vec<Node>>,
     /// Held while a fault is applied.
     pub injecting: Mutex<()>,
+    /// The object that `fill-disk` writes could not be deleted yet.
+    pub has_ballast: Mutex<bool>,
     pub is_bare: bool,
 }
 
@@ -77,6 +77,10 @@ impl Nodes {
         self.driver.power_on(host)?;
         self.network.reapply()?;
         self.apply_disk_faults(host)?;
+        if self.change(host, |node| node.full_disk) {
+            // The power cut freed the space of everything that it lost.
+            self.take_free_space(host)?;
+        }
         if self.is_bare { Ok(()) } else { self.start_agent(host) }
     }
 
@@ -233,10 +237,7 @@ impl Nodes {
         let node = self.change(host, |node| node.clone());
         self.driver.slow_disk(host, node.slow_disk.map_or(Duration::ZERO, |delay| delay.0))?;
         if node.has_filler && !node.full_disk {
-            // Without the sync, a power cut would bring the file back.
-            let script = r#"rm -f "$0" && sync "${0%/*}""#;
-            self.driver.ok(host, &["sh", "-c", script, FILLER], &[], self.scaled(TIMEOUT))?;
-            self.change(host, |node| node.has_filler = false);
+            self.return_free_space(host)?;
         }
         Ok(())
     }

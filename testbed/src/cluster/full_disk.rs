@@ -1,0 +1,119 @@
+//! Fills a node's disk until its store is full too.
+//!
+//! The store preallocates its log, and notices a full disk only when it needs the next segment. Real writes use up
+//! the current one, so the store gets there as it would in production, by releasing its reserve.
+
+use std::time::Duration;
+
+use scenario::cluster::NodeState;
+use scenario::session::items;
+use serde_json::json;
+
+use super::driver::{TIMEOUT, lock};
+use super::error::ClusterError;
+use super::nodes::Nodes;
+use crate::clock;
+use crate::host::Host;
+
+const FILLER: &str = "/var/lib/skein/testbed-filler";
+/// Allocates ever smaller chunks until not even one block is left.
+const FILL: &str = r#"touch "$0" && sync -f "$0" && for size in 1G 32M 1M 4K; do
+    while fallocate -o "$(stat -c %s "$0")" -l $size "$0" 2>/dev/null; do :; done
+done; sync "$0" && [ "$(stat -f -c %a "$0")" -lt 256 ]"#;
+/// Without the sync, a power cut would bring the file back.
+const FREE: &str = r#"rm -f "$0" && sync "${0%/*}""#;
+
+/// The ConfigMap that is rewritten to use up the log.
+const BALLAST: &str = "testbed-ballast";
+const BALLAST_NAMESPACE: &str = "kube-system";
+const BALLAST_BYTES: usize = 800_000;
+/// Enough for several segments of the log.
+const MOST_WRITES: usize = 40;
+/// How long `heal` waits for the stores to accept the ballast's deletion.
+const DELETE_LIMIT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(20);
+
+impl Nodes {
+    pub fn fill_disk(&self, host: &Host) -> Result<(), ClusterError> {
+        self.change(host, |node| node.full_disk = true);
+        self.take_free_space(host)?;
+
+        // A stopped agent needs a new segment as soon as it starts.
+        if self.is_bare || self.find(host.name())?.1 != NodeState::Running {
+            return Ok(());
+        }
+
+        let exhausted = self.exhaust_store(host);
+        self.delete_ballast(Duration::ZERO);
+        exhausted?;
+
+        // The store gave back the unused end of its last segment.
+        self.take_free_space(host)
+    }
+
+    pub fn take_free_space(&self, host: &Host) -> Result<(), ClusterError> {
+        self.change(host, |node| node.has_filler = true);
+        self.driver.ok(host, &["sh", "-c", FILL, FILLER], &[], self.scaled(TIMEOUT)).map(drop)
+    }
+
+    pub fn return_free_space(&self, host: &Host) -> Result<(), ClusterError> {
+        self.driver.ok(host, &["sh", "-c", FREE, FILLER], &[], self.scaled(TIMEOUT))?;
+        self.change(host, |node| node.has_filler = false);
+        Ok(())
+    }
+
+    /// Deletes the ballast if there is one and the cluster accepts writes. It does not while most voters are full.
+    pub fn delete_leftover_ballast(&self) {
+        if *lock(&self.has_ballast) {
+            self.delete_ballast(DELETE_LIMIT);
+        }
+    }
+
+    fn exhaust_store(&self, host: &Host) -> Result<(), ClusterError> {
+        let name = host.name();
+        let what = format!("a write that fills the store of {name}, which needs a quorum");
+
+        for round in 0..MOST_WRITES {
+            let is_full = self.wait(&what, || {
+                if self.is_store_full(host) {
+                    return Ok(true);
+                }
+                self.write_ballast(round).map(|()| false)
+            })?;
+
+            if is_full {
+                return Ok(());
+            }
+        }
+
+        Err(ClusterError::Seen(format!(
+            "the disk of {name} is full, but its store is not, because the cluster's writes do not reach it: \
+             run 'heal', and fill the disk before other faults"
+        )))
+    }
+
+    fn is_store_full(&self, host: &Host) -> bool {
+        let Ok(status) = self.json(host, &["cluster", "status"]) else { return false };
+        items(&status["members"]).any(|member| member["name"] == host.name() && member["diskFull"] == true)
+    }
+
+    fn write_ballast(&self, round: usize) -> Result<(), ClusterError> {
+        let ballast = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": BALLAST, "namespace": BALLAST_NAMESPACE},
+            "data": {"round": round.to_string(), "padding": "x".repeat(BALLAST_BYTES)},
+        });
+        let writer = *self.serving().first().ok_or(ClusterError::NoAgent)?;
+        let apply = ["skein", "apply", "--server-side", "-f", "-"];
+
+        *lock(&self.has_ballast) = true;
+        self.driver.ok(writer, &apply, ballast.to_string().as_bytes(), self.scaled(TIMEOUT)).map(drop)
+    }
+
+    fn delete_ballast(&self, limit: Duration) {
+        let delete = ["skein", "delete", "configmap", BALLAST, "-n", BALLAST_NAMESPACE, "--ignore-not-found"];
+        let deleted = clock::poll(self.scaled(limit), PAUSE, || self.ask(&delete).ok());
+        *lock(&self.has_ballast) = deleted.is_none();
+    }
+}

@@ -12,6 +12,8 @@ const ARCHIVED: &str = "$Format:%H$";
 
 fn main() -> std::io::Result<()> {
     println!("cargo::rustc-link-arg-bins=-no-pie");
+    // See src/sys.rs.
+    println!("cargo::rustc-link-arg-bins=-Wl,--wrap=clock_gettime");
     println!("cargo::rerun-if-changed=build.rs");
     let found = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
     let is_hash = |text: &String| text.len() >= 7 && text.bytes().all(|byte| byte.is_ascii_hexdigit());

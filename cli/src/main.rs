@@ -7,6 +7,7 @@
 mod output;
 mod client;
 mod commands;
+mod sys;
 mod terminal;
 
 use std::process::ExitCode;

@@ -1,11 +1,15 @@
 //! The faults and their targets. A fault has the same words on the command line and in a scenario file.
 
+mod offset;
+
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde::{Deserialize, Serialize};
+
+pub use offset::{OFFSET_LINK, Offset};
 
 const TARGET: &str = "A node's name, or leader, follower or random";
 
@@ -83,7 +87,15 @@ pub enum Fault {
         #[arg(help = TARGET)]
         target: Target,
     },
-    /// End all network and disk faults.
+    /// Offset the wall time of skein on a node. The clock of this machine is not changed.
+    Clock {
+        #[arg(help = TARGET)]
+        target: Target,
+        /// Ahead or behind, such as +400d or -90s; or 1970, as after a boot without a hardware clock.
+        #[arg(allow_hyphen_values = true)]
+        offset: Offset,
+    },
+    /// End all network, disk and clock faults.
     Heal {
         /// Also start and resume all nodes.
         #[arg(long)]
@@ -180,6 +192,7 @@ impl fmt::Display for Fault {
             Fault::Delay { target, time } => write!(f, "delay {target} {time}"),
             Fault::SlowDisk { target, time } => write!(f, "slow-disk {target} {time}"),
             Fault::FillDisk { target } => write!(f, "fill-disk {target}"),
+            Fault::Clock { target, offset } => write!(f, "clock {target} {offset}"),
             Fault::Heal { all } => write!(f, "heal{}", if *all { " --all" } else { "" }),
             Fault::Add => write!(f, "add"),
             Fault::Remove { target } => write!(f, "remove {target}"),
@@ -364,7 +377,8 @@ mod tests {
     fn faults_print_as_they_are_written() {
         let lines = "kill leader;start;start host2;reboot random;pause follower;resume;stop-agent host3;\
             partition host1 host2,host3;partition --pair --one-way --port 4789/udp host1 host2;\
-            loss host2 0.5%;delay host2 200ms;slow-disk host1 100ms;fill-disk host2;heal --all;add;remove host3";
+            loss host2 0.5%;delay host2 200ms;slow-disk host1 100ms;fill-disk host2;heal --all;add;remove host3;\
+            clock host1 +400d;clock leader -90s;clock host2 -2h;clock host2 1970;clock host2 0s";
         for line in lines.split(';') {
             assert_eq!(line.parse::<Fault>().unwrap().to_string(), line);
         }
@@ -380,6 +394,10 @@ mod tests {
             ("loss host1 30", "such as 30%"),
             ("loss host1 101%", "such as 30%"),
             ("delay host1 200", "such as 200ms"),
+            ("clock host1", "<OFFSET>"),
+            ("clock host1 90", "such as +400d"),
+            ("clock host1 -20001d", "20000 days"),
+            ("clock host1 9223372036854775807d", "20000 days"),
             ("partition --port 1/icmp host1", "4789/udp"),
             ("partition --pair host1", "two nodes"),
             ("partition host1 host1,host2", "host1 is listed twice"),

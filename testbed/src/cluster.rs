@@ -16,6 +16,7 @@ mod nodes;
 mod proxy;
 mod qemu;
 mod system;
+mod wrong_clock;
 
 use std::fs;
 use std::io::Write;
@@ -247,12 +248,13 @@ impl Cluster {
         self.inner.inject(fault, rng)
     }
 
-    /// The active network and disk faults, as the commands that inject them.
+    /// The active network, disk and clock faults, as the commands that inject them.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.inner.network.describe();
         for (node, host) in lock(&self.inner.records).iter().zip(self.inner.bed.hosts()) {
             faults.extend(node.slow_disk.map(|delay| format!("slow-disk {} {delay}", host.name())));
             faults.extend(node.full_disk.then(|| format!("fill-disk {}", host.name())));
+            faults.extend(node.clock.map(|clock| format!("clock {} {}", host.name(), clock.offset)));
         }
         faults
     }

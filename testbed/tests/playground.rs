@@ -385,6 +385,42 @@ fn membership(play: &Playground) {
 }
 
 #[test]
+fn a_clock_fault_offsets_only_skein_and_outlasts_a_reboot() {
+    const DAY_S: i64 = 86_400;
+    let play = Playground::new();
+    play.ok("up --nodes 1");
+
+    // The agent stamps a new object, and its log, with its own time.
+    let agent_time = || {
+        let object: Value = until("the agent's time", || {
+            let output = play.skein("create configmap stamped --dry-run=server -o json").output().unwrap();
+            serde_json::from_slice(&output.stdout).ok()
+        });
+        object["metadata"]["creationTimestamp"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap()
+    };
+    let days_from_now =
+        |seconds: i64| (seconds - agent::clock::wall().as_second() + DAY_S / 2).div_euclid(DAY_S);
+
+    assert_eq!(play.ok("clock leader +400d"), "clock host1 +400d");
+    assert_eq!(days_from_now(agent_time().as_second()), 400);
+    assert_eq!(days_from_now(play.on("host1", "date +%s").parse().unwrap()), 0);
+
+    play.ok("clock host1 -2d");
+    assert_eq!(days_from_now(agent_time().as_second()), -2);
+
+    play.ok("clock host1 1970");
+    play.ok("reboot host1");
+    assert_eq!(play.status()["faults"][0], "clock host1 1970");
+    assert!(agent_time().as_second() < DAY_S);
+    let log = std::fs::read_to_string(play.path("cluster/host1/agent.log")).unwrap();
+    assert!(log.contains("1970-01-01T"), "libraries read the same clock: {log}");
+
+    play.ok("heal");
+    assert_eq!(days_from_now(agent_time().as_second()), 0);
+    assert_eq!(play.status()["faults"], serde_json::json!([]));
+}
+
+#[test]
 fn a_killed_owner_leaves_no_process_or_loop_device_and_down_removes_the_rest() {
     let play = Playground::new();
     play.refuses("up --nodes 0", "1 to 80");

@@ -70,9 +70,10 @@ impl Nodes {
             Fault::Resume { target: Some(target) } => (vec![target], &[Paused][..]),
             Fault::Kill { target } | Fault::Reboot { target } => (vec![target], POWERED),
             Fault::StopAgent { target } => (vec![target], &[Running][..]),
-            Fault::Pause { target } | Fault::SlowDisk { target, .. } | Fault::FillDisk { target } => {
-                (vec![target], AWAKE)
-            }
+            Fault::Pause { target }
+            | Fault::SlowDisk { target, .. }
+            | Fault::FillDisk { target }
+            | Fault::Clock { target, .. } => (vec![target], AWAKE),
             Fault::Loss { target, .. } | Fault::Delay { target, .. } | Fault::Remove { target } => {
                 (vec![target], PRESENT)
             }
@@ -153,6 +154,7 @@ impl Nodes {
                 self.apply_disk_faults(host)
             }
             Fault::FillDisk { .. } => self.fill_disk(host),
+            Fault::Clock { offset, .. } => self.offset_clock(host, *offset),
             Fault::Start { .. }
             | Fault::Partition { .. }
             | Fault::Heal { .. }
@@ -176,14 +178,23 @@ impl Nodes {
         self.network.set_silent(host.name(), false)?;
         self.driver.set_paused(host, false)?;
         self.change(host, |node| node.paused = false);
-        self.apply_disk_faults(host)
+        self.apply_disk_faults(host)?;
+        self.apply_clock_fault(host)
     }
 
     /// Returns the nodes that it started or resumed.
     fn heal(&self, all: bool) -> Result<Vec<&Host>, ClusterError> {
         self.network.heal()?;
-        lock(&self.records).iter_mut().for_each(|node| (node.slow_disk, node.full_disk) = (None, false));
-        self.hosts_in(AWAKE).into_iter().try_for_each(|host| self.apply_disk_faults(host))?;
+        for node in lock(&self.records).iter_mut() {
+            node.slow_disk = None;
+            node.full_disk = false;
+            node.clock = None;
+        }
+        for host in self.hosts_in(AWAKE) {
+            self.apply_disk_faults(host)?;
+            self.apply_clock_fault(host)?;
+        }
+
         if !all {
             return Ok(Vec::new());
         }

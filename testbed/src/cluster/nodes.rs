@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::driver::{AGENT_SOCKET, Driver, TIMEOUT, lock};
 use super::error::ClusterError;
 use super::network::Network;
+use super::wrong_clock::WrongClock;
 use crate::bed::Bed;
 use crate::clock;
 use crate::host::Host;
@@ -26,6 +27,7 @@ pub struct Node {
     pub full_disk: bool,
     /// The file that fills the disk exists. It outlasts `full_disk` if the node was off during `heal`.
     pub has_filler: bool,
+    pub clock: Option<WrongClock>,
 }
 
 /// The fields are dropped in this order.
@@ -76,6 +78,7 @@ impl Nodes {
         self.change(host, |node| (node.paused, node.agent_stopped) = (false, false));
         self.driver.power_on(host)?;
         self.network.reapply()?;
+        self.apply_clock_fault(host)?;
         self.apply_disk_faults(host)?;
         if self.change(host, |node| node.full_disk) {
             // The power cut freed the space of everything that it lost.
@@ -174,8 +177,9 @@ impl Nodes {
         let mut hosts = self.hosts_in(&[NodeState::Running]);
         let names: Vec<&str> = hosts.iter().map(|host| host.name()).collect();
         hosts.sort_by_cached_key(|host| {
-            let has_disk_fault = self.change(host, |node| node.full_disk || node.slow_disk.is_some());
-            (self.network.impairment(host.name(), &names), has_disk_fault)
+            let has_local_fault =
+                self.change(host, |node| node.full_disk || node.slow_disk.is_some() || node.clock.is_some());
+            (self.network.impairment(host.name(), &names), has_local_fault)
         });
         hosts
     }

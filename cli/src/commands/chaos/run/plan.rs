@@ -163,6 +163,7 @@ pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
         Fault::Heal { all: true } => end(&[Kill, StopAgent, Isolate], None),
         Fault::Reboot { .. } | Fault::Pause { .. } | Fault::Resume { .. } => refuse("use 'kill' and 'start'"),
         Fault::Partition { .. } | Fault::Loss { .. } | Fault::Delay { .. } => refuse("use 'isolate TARGET'"),
+        Fault::Clock { .. } => refuse("a wrong clock can do lasting damage, so remove the step"),
         Fault::SlowDisk { .. } | Fault::FillDisk { .. } | Fault::Add | Fault::Remove { .. } => {
             refuse("remove the step")
         }

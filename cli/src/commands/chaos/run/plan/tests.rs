@@ -71,6 +71,7 @@ fn other_steps_are_refused_with_their_line_and_a_remedy() {
     for (steps, expected) in [
         ("heal; reboot alpha", "4: 'reboot alpha' is not possible on an installed cluster: use 'kill'"),
         ("delay alpha 1s", "use 'isolate TARGET', or use 'skein-testbed run'"),
+        ("clock alpha -2h", "'clock alpha -2h' is not possible on an installed cluster: a wrong clock"),
         ("fill-disk alpha; add", "\n4: 'add' is not possible"),
         ("partition alpha beta", "cut one node off"),
         ("partition alpha,beta", "cut one node off"),

@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use std::{fs, io};
 
-use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use crate::checks::{self, Budget};
@@ -15,6 +14,7 @@ use crate::observer::Observer;
 use crate::probe::Prober;
 use crate::report::{Check, ProbeResult, Report, Sample, html, terminal};
 use crate::session::{RunError, Session, StopOnDrop};
+use crate::step::Action;
 use crate::{clock, step};
 
 /// The files that [`report`] writes.
@@ -51,8 +51,8 @@ pub fn timeline(
     session: &Session,
     scenario: &Scenario,
     probers: &[Prober],
-    rng: &mut StdRng,
     on_failure: OnFailure,
+    mut execute: impl FnMut(&Action) -> Result<(), RunError>,
 ) -> Outcome {
     let (stop, observer) = (AtomicBool::new(false), Observer::default());
     let (mut executed, mut failures) = (0, Vec::new());
@@ -62,7 +62,7 @@ pub fn timeline(
         let mut play = || {
             for step in &scenario.timeline {
                 session.sleep(step.at.saturating_sub(Duration::from_millis(session.now_ms())))?;
-                failures.extend(step.action.execute(session, rng).err().map(|e| step::failed(session, &e)));
+                failures.extend(execute(&step.action).err().map(|e| step::failed(session, &e)));
                 executed += 1;
                 if on_failure == OnFailure::Stop && !failures.is_empty() {
                     return Ok(());

@@ -26,6 +26,8 @@ pub enum Action {
         text: String,
     },
     Skein(Vec<String>),
+    /// Changes endpoints and a policy, which every Ready node must follow. The testbed executes it itself.
+    CheckFreshness,
 }
 
 impl FromStr for Action {
@@ -46,6 +48,10 @@ impl Action {
             ("undrain", [node]) if nodes.contains(node) => Ok(Action::Undrain(node.clone())),
             ("rollout", [workload, ..]) if workload.contains('/') => Ok(Action::Rollout(rest.to_vec())),
             ("skein", [_, ..]) => Ok(Action::Skein(rest.to_vec())),
+            ("check-freshness", []) => Ok(Action::CheckFreshness),
+            ("check-freshness", _) => {
+                Err(format!("invalid step '{text}': check-freshness takes no arguments"))
+            }
             ("isolate", [target]) if !target.contains(',') => {
                 let fault = Fault::parse(&format!("partition {target}"), nodes);
                 fault.map(Action::Fault).map_err(|error| format!("invalid step '{text}': {error}"))
@@ -55,7 +61,7 @@ impl Action {
             )),
             _ => Fault::parse(text, nodes).map(Action::Fault).map_err(|error| {
                 let others = if error.starts_with("unknown fault") {
-                    ", or isolate, drain, undrain, rollout, apply or skein"
+                    ", or isolate, drain, undrain, rollout, apply, skein or check-freshness"
                 } else {
                     ""
                 };
@@ -129,6 +135,9 @@ impl Action {
                 let args: Vec<&str> = words.iter().map(String::as_str).collect();
                 // Only the verb is recorded: the arguments may hold secrets, and reports get shared.
                 maintain(format!("skein {}", args[..args.len().min(2)].join(" ")), Vec::new(), &args)
+            }
+            Action::CheckFreshness => {
+                Err(RunError::expected("a test cluster for check-freshness", "there is none"))
             }
             Action::Apply { name, text } => {
                 session.record(at_ms, EventKind::Maintenance, format!("apply {name}"), Vec::new());

@@ -3,6 +3,7 @@
 
 mod checks;
 mod deploy;
+mod freshness;
 mod nemesis;
 mod plan;
 mod play;

@@ -10,13 +10,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-const CHECKERS: [&str; 10] = [
+const CHECKERS: [&str; 11] = [
     "writes",
     "images",
     "fencing",
     "addresses",
     "policy",
     "network",
+    "freshness",
     "convergence",
     "agents",
     "leaks",
@@ -79,7 +80,17 @@ fn a_minute_of_chaos_breaks_no_guarantee() {
 
 #[test]
 fn sabotage_fails_every_checker_that_it_aims_at() {
-    let sabotaged = ["writes", "images", "fencing", "addresses", "policy", "network", "convergence", "leaks"];
+    let sabotaged = [
+        "writes",
+        "images",
+        "fencing",
+        "addresses",
+        "policy",
+        "network",
+        "freshness",
+        "convergence",
+        "leaks",
+    ];
     let run = testbed(
         "sabotage",
         &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &sabotaged.join(",")],
@@ -102,14 +113,23 @@ fn a_scenario_within_its_budget_passes_with_every_kind_of_probe() {
   - {name: inner-command, command: 'wget -qO- web | grep hello', from: cluster}
 timeline:
   - {at: 1s, do: kill leader}
+  - {at: 3s, do: check-freshness}
   - {at: 4s, do: skein wait --for=condition=Available deployment/web --timeout=60s}
 duration: 7s
 budget: 60s",
     );
-    assert_eq!((run.code, run.checks("passed").len()), (Some(0), 9), "{}", run.output);
+    assert_eq!((run.code, run.checks("passed").len()), (Some(0), 10), "{}", run.output);
     assert_eq!((&run.report["version"], run.events("fault")), (&Value::from(1), 1));
     assert!(run.events("leader") >= 2, "{}", run.output);
     assert!(fs::read_to_string(run.directory.join("report.html")).unwrap().contains("<svg"));
+}
+
+#[test]
+#[ignore = "a node with a full store stays Ready, but no longer follows the cluster"]
+fn a_node_with_a_full_store_follows_changes_or_is_not_ready() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/full-store.yaml");
+    let run = testbed("full-store", &["run", file.to_str().unwrap()]);
+    assert_eq!(run.code, Some(0), "{}", run.output);
 }
 
 #[test]

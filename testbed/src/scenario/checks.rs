@@ -2,6 +2,7 @@
 //! inconclusive, never successful.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde::Serialize;
 
@@ -22,6 +23,7 @@ pub struct Histories {
     pub instances: BTreeMap<String, Instance>,
     pub holders: Vec<Holders>,
     pub isolation: Vec<Crossing>,
+    pub changes: Vec<Change>,
     pub settlings: Vec<Settling>,
     /// By node: lines of its agent's log that must never appear.
     pub alarms: BTreeMap<String, BTreeSet<String>>,
@@ -73,6 +75,24 @@ pub struct Crossing {
     pub crossed: bool,
 }
 
+/// A change of endpoints and of a policy, and how the Ready nodes followed it.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Change {
+    pub at_ms: u64,
+    pub took_ms: u64,
+    /// The nodes that served it.
+    pub current: BTreeSet<String>,
+    /// The nodes that were still Ready at the end without serving it, and what they did instead.
+    pub stale: BTreeMap<String, String>,
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ready = self.current.len() + self.stale.len();
+        write!(f, "{} of {ready} Ready nodes serve new endpoints and policies", self.current.len())
+    }
+}
+
 /// A wait for convergence after healing, and what was still wrong at its end.
 #[derive(Debug, Clone, Serialize)]
 pub struct Settling {
@@ -90,6 +110,7 @@ pub fn all(histories: &Histories, end_ms: u64, skew_ms: u64) -> Vec<Check> {
         addresses(&histories.holders),
         isolation("policy", Barrier::Policy, &histories.isolation, end_ms),
         isolation("network", Barrier::Network, &histories.isolation, end_ms),
+        freshness(&histories.changes),
         convergence(&histories.settlings),
         agents(&histories.alarms),
         leaks(&histories.before, &histories.after),
@@ -160,6 +181,24 @@ fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -
         breaches.len()
     );
     Check::new(name, summary, breaches, controls.len() >= FEWEST_CONTROLS && blind_ms <= LONGEST_BLIND_MS)
+}
+
+pub fn freshness(changes: &[Change]) -> Check {
+    let mut stale = Vec::new();
+    for change in changes {
+        let when = format!("{} after the change at {}", span(change.took_ms), timestamp(change.at_ms));
+        for (node, problem) in &change.stale {
+            stale.push(format!("{node} is Ready {when}, but {problem}"));
+        }
+    }
+
+    let served: usize = changes.iter().map(|change| change.current.len()).sum();
+    let summary = format!(
+        "{} changes, served {served} times by a Ready node, missed {} times",
+        changes.len(),
+        stale.len()
+    );
+    Check::new("freshness", summary, stale, served > 0)
 }
 
 fn convergence(settlings: &[Settling]) -> Check {

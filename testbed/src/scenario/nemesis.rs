@@ -174,6 +174,7 @@ impl Nemesis<'_> {
         lock(&self.workloads.histories).settlings.push(Settling { at_ms, took_ms, problems });
         self.tolerate(self.workloads.collect(session))?;
         self.tolerate(self.workloads.record_holders(session))?;
+        self.tolerate(self.workloads.record_change(session))?;
         Ok(converged)
     }
 }

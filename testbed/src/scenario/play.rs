@@ -10,10 +10,12 @@ use scenario::file::Scenario;
 use scenario::observer::Observer;
 use scenario::play::{OnFailure, Outcome, probers, results, samples, timeline};
 use scenario::probe::Origin;
+use scenario::step::Action;
 use serde_json::json;
 
 use super::checks::{self, Histories};
 use super::deploy;
+use super::freshness::Freshness;
 use super::nemesis::Nemesis;
 use super::plan::Plan;
 use super::sabotage::Sabotage;
@@ -36,9 +38,27 @@ pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result
     let (mut rng, probers) = (StdRng::seed_from_u64(seed), probers(scenario));
     let inside = probers.iter().any(|prober| prober.probe.from == Origin::Cluster);
     deploy::install(session, scenario, inside, &mut rng)?;
+    let checks_freshness = scenario.timeline.iter().any(|step| matches!(step.action, Action::CheckFreshness));
+    let freshness = checks_freshness.then(|| Freshness::install(session)).transpose()?;
     deploy::wait_until_ready(session, &probers)?;
     session.begin();
-    Ok(timeline(session, scenario, &probers, &mut rng, OnFailure::Continue))
+
+    let session = &*session;
+    let mut changes = Vec::new();
+    let mut outcome =
+        timeline(session, scenario, &probers, OnFailure::Continue, |action| match (action, &freshness) {
+            (Action::CheckFreshness, Some(freshness)) => {
+                changes.push(freshness.change(session)?);
+                Ok(())
+            }
+            _ => action.execute(session, &mut rng).map(drop),
+        });
+
+    if checks_freshness {
+        outcome.checks.push(checks::freshness(&changes));
+        outcome.histories["changes"] = json!(changes);
+    }
+    Ok(outcome)
 }
 
 pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> Result<Outcome, RunError> {

@@ -1,9 +1,9 @@
 //! Breaks a guarantee on purpose, to show that its checker notices on a real cluster.
 
 use super::checks::{Barrier, Histories};
-use super::pushes;
 use super::session::{COMMAND_LIMIT, OnNodes, RunError, Session, lock};
 use super::workloads::Workloads;
+use super::{freshness, pushes};
 use crate::cluster::NodeState;
 
 /// Each variant has the name of the checker that must fail.
@@ -21,6 +21,8 @@ pub enum Sabotage {
     Policy,
     /// Move the private server to the default network.
     Network,
+    /// Keep allowing what the next change of a policy denies.
+    Freshness,
     /// Make a Deployment unschedulable.
     Convergence,
     /// Leave a stray interface.
@@ -76,6 +78,7 @@ impl Sabotage {
                 )?;
                 crossed(Barrier::Network)
             }
+            Sabotage::Freshness => freshness::open_all_gates(session),
             Sabotage::Convergence => skein(
                 r#"patch deployment guarded -p {"spec":{"template":{"spec":{"nodeSelector":{"no":"node"}}}}}"#,
             ),

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::checks::{self, Barrier, Crossing, Histories, Holders, Instance};
+use super::freshness::Freshness;
 use super::pushes::Registry;
 use super::session::{COMMAND_LIMIT, FIND_PROBER, OnNodes, RunError, Session, items, lock, repeat, text};
 use crate::clock;
@@ -42,6 +43,7 @@ pub struct Workloads {
     pub histories: Mutex<Histories>,
     database: String,
     registry: Registry,
+    freshness: Freshness,
 }
 
 /// The resources of a node that pods can leak.
@@ -73,7 +75,10 @@ impl Workloads {
             let address = text(&service, "/status/loadBalancer/ingress/0/ip");
             Ok(if address.is_empty() { Err("it is pending".to_owned()) } else { Ok(address.to_owned()) })
         })?;
-        Ok(Workloads { histories: Mutex::new(histories), database, registry: Registry::prepare(session)? })
+
+        let registry = Registry::prepare(session)?;
+        let freshness = Freshness::install(session)?;
+        Ok(Workloads { histories: Mutex::new(histories), database, registry, freshness })
     }
 
     pub fn database_address(&self) -> &str {
@@ -163,6 +168,13 @@ impl Workloads {
                 instance.last_ms = instance.last_ms.max(at_ms);
             }
         }
+        Ok(())
+    }
+
+    /// Changes endpoints and a policy, and records which Ready nodes follow.
+    pub fn record_change(&self, session: &Session) -> Result<(), RunError> {
+        let change = self.freshness.change(session)?;
+        lock(&self.histories).changes.push(change);
         Ok(())
     }
 

@@ -163,7 +163,9 @@ impl Run {
                 .problems(|| probers.iter().filter_map(|prober| prober.check(session).err()).collect())?)
         })?;
         session.begin();
-        let mut outcome = play::timeline(session, scenario, &probers, &mut rng, OnFailure::Stop);
+        let mut outcome = play::timeline(session, scenario, &probers, OnFailure::Stop, |action| {
+            action.execute(session, &mut rng).map(drop)
+        });
         let problems = session.cluster.stop_drills();
         if !problems.is_empty() {
             outcome.checks.push(Check::new("drills", "not all ended as planned".into(), problems, true));

@@ -30,6 +30,7 @@ fn good() -> Histories {
         isolation: (0..10)
             .flat_map(|at| [crossing(at, Barrier::Policy), crossing(at, Barrier::Network)])
             .collect(),
+        changes: vec![Change { current: set(&["host1"]), ..Change::default() }],
         settlings: vec![Settling { at_ms: 0, took_ms: 900, problems: Vec::new() }],
         alarms: [("host1".into(), set(&[]))].into(),
         before: [("host1".into(), set(&["interface eth0"]))].into(),
@@ -45,12 +46,12 @@ fn spoiled(change: impl FnOnce(&mut Histories)) -> Vec<(String, Verdict)> {
     checks.map(|check| (check.name, check.verdict)).collect()
 }
 
-type Change = fn(&mut Histories);
+type Edit = fn(&mut Histories);
 
 #[test]
 fn each_violation_fails_its_checker_and_no_other() {
     assert_eq!(spoiled(|_| {}), []);
-    let cases: [(&str, Change); 11] = [
+    let cases: [(&str, Edit); 12] = [
         ("writes", |h| h.writes.found = Some((1..20).collect())),
         ("images", |h| h.pushes.found = Some((0..19).collect())),
         ("fencing", |h| drop(h.instances.insert("a".into(), instance("host1", 0, 13_001)))),
@@ -59,6 +60,7 @@ fn each_violation_fails_its_checker_and_no_other() {
         ("addresses", |h| h.holders[0].answers.clear()),
         ("policy", |h| h.isolation[0].crossed = true),
         ("network", |h| h.isolation[1].crossed = true),
+        ("freshness", |h| drop(h.changes[0].stale.insert("host2".into(), "its Service fails".into()))),
         ("convergence", |h| h.settlings[0].problems.push("host2 is dead".into())),
         ("agents", |h| drop(h.alarms.insert("host2".into(), set(&["panicked at"])))),
         ("leaks", |h| drop(h.after.insert("host2".into(), Ok(set(&["shim 17"]))))),
@@ -71,11 +73,12 @@ fn each_violation_fails_its_checker_and_no_other() {
 #[test]
 fn too_little_data_is_inconclusive() {
     assert!(all(&Histories::default(), END_MS, 0).iter().all(|check| check.verdict == Verdict::Inconclusive));
-    let cases: [(&str, Change); 5] = [
+    let cases: [(&str, Edit); 6] = [
         ("writes", |h| h.writes.found = None),
         ("images", |h| h.pushes.acknowledged.clear()),
         ("fencing", |h| drop(h.instances.remove("b"))),
         ("policy", |h| h.isolation.iter_mut().step_by(2).for_each(|attempt| attempt.control = false)),
+        ("freshness", |h| h.changes[0].current.clear()),
         ("leaks", |h| drop(h.after.insert("host2".into(), Err("timeout".into())))),
     ];
     for (name, change) in cases {

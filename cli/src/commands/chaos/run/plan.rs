@@ -272,6 +272,9 @@ impl Planner<'_> {
             Action::Drain(_) | Action::Undrain(_) => Err(format!(
                 "a drain does not end by itself: run 'skein node drain' while a scenario without this step probes, {TESTBED}"
             )),
+            Action::CheckFreshness => Err(format!(
+                "'check-freshness' is not possible on an installed cluster: remove the step, {TESTBED}"
+            )),
             Action::Rollout(words) => {
                 self.objects.check_rollout(words).map(|title| format!("restart {title}"))
             }

@@ -82,6 +82,7 @@ fn other_steps_are_refused_with_their_line_and_a_remedy() {
         ("kill alpha; isolate alpha", "only one drill"),
         ("kill off", "not alive"),
         ("kill host1", "(alpha, beta, gamma"),
+        ("check-freshness", "is not possible on an installed cluster"),
         ("drain alpha", "does not end by itself"),
         ("rollout deployment/web", "this run has not created"),
         ("apply apps/web.yaml; rollout deployment/web -n shop", "this run has not created"),

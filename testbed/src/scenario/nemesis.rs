@@ -99,6 +99,7 @@ impl Nemesis<'_> {
                     .map(|pointer| text(&list["items"][choice % count], pointer).to_lowercase());
                 self.execute(&format!("rollout {kind}/{name} -n {namespace}")).map(drop)
             }
+            Step::CheckFreshness => self.workloads.record_change(self.session),
             Step::Replace => self.replace(nodes),
         }
     }

@@ -4,6 +4,8 @@
 //! The plan contains nothing that the manual declares unsurvivable. A node is removed only from a converged
 //! cluster, after its successor has joined and it has been drained, and never the one with the database's
 //! volume. A pause is shorter than a fencing lease and overlaps no other fault.
+//!
+//! Episodes that skein should survive, but is known not to, are left out unless they are asked for.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,6 +15,16 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 const LONGEST_PAUSE_MS: u64 = 6000;
+/// The largest offset of a clock that has merely drifted.
+const LONGEST_DRIFT_S: i64 = 30;
+const WRONG_DATES: [&str; 3] = ["+400d", "-400d", "1970"];
+
+/// What to do with the episodes that are [known to fail](Episode::is_known_to_fail).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KnownFailures {
+    Skip,
+    Play,
+}
 
 /// How the first node of an episode is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +44,8 @@ pub enum Step {
     AwaitFencing,
     /// Restarts the workload that this number selects.
     Rollout(usize),
+    /// Changes endpoints and a policy while the episode's fault lasts.
+    CheckFreshness,
     /// Adds a node, then drains and removes the first of the episode's nodes that holds no volume.
     Replace,
 }
@@ -44,10 +58,28 @@ pub struct Episode {
     pub steps: Vec<Step>,
 }
 
+impl Step {
+    fn fills_disk(&self) -> bool {
+        matches!(self, Step::Do(text) if text.starts_with("fill-disk"))
+    }
+}
+
+impl Episode {
+    /// Whether the episode meets a defect of skein. docs/chaos-testing.md lists the same cases.
+    fn is_known_to_fail(&self) -> bool {
+        // A node with a full store stays Ready, but no longer follows the cluster.
+        self.steps.iter().any(Step::fills_disk) && self.steps.contains(&Step::CheckFreshness)
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Theme {
     Single,
+    /// A bad disk or clock, and a change that every Ready node must follow meanwhile.
+    Change,
     Overlap,
+    /// A bad disk or clock, and then a power cut of that node or another.
+    UnfitAndKill,
     QuorumLoss,
     Pause,
     Drain,
@@ -62,24 +94,30 @@ pub struct Plan {
     opened: bool,
     themes: Vec<Theme>,
     faults: Vec<String>,
+    /// Faults that leave a node alive and connected.
+    local_faults: Vec<String>,
+    known_failures: KnownFailures,
 }
 
 impl Plan {
-    pub fn new(seed: u64, nodes: usize) -> Plan {
+    pub fn new(seed: u64, nodes: usize, known_failures: KnownFailures) -> Plan {
         Plan {
             rng: StdRng::seed_from_u64(seed),
             nodes,
             opened: false,
             themes: Vec::new(),
             faults: Vec::new(),
+            local_faults: Vec::new(),
+            known_failures,
         }
     }
 
     fn theme(&mut self) -> Theme {
-        use Theme::{Drain, Overlap, Pause, QuorumLoss, Replace, Rollout, Single};
+        use Theme::{Change, Drain, Overlap, Pause, QuorumLoss, Replace, Rollout, Single, UnfitAndKill};
         if self.themes.is_empty() {
             self.themes =
                 vec![Single, Single, Single, Overlap, Overlap, QuorumLoss, Pause, Drain, Rollout, Replace];
+            self.themes.extend([Change, Change, UnfitAndKill, UnfitAndKill]);
             self.themes.shuffle(&mut self.rng);
         }
         self.themes.pop().unwrap_or(Single)
@@ -99,15 +137,44 @@ impl Plan {
                 "partition --port 4789/udp A".into(),
                 format!("loss A {}%", self.rng.random_range(5..=50)),
                 format!("delay A {}ms", self.rng.random_range(20..=400)),
-                format!("slow-disk A {}ms", self.rng.random_range(20..=300)),
-                "fill-disk A".into(),
             ];
+            let local_faults = self.local_faults();
+            self.faults.extend(local_faults);
             self.faults.shuffle(&mut self.rng);
         }
         let others: Vec<String> =
             (0..self.nodes).filter(|other| *other != role).map(|n| format!("{{{n}}}")).collect();
         let text = self.faults.pop().unwrap_or_default().replace("OTHERS", &others.join(","));
         Step::Do(text.replace('A', &format!("{{{role}}}")).replace('B', &format!("{{{}}}", role + 1)))
+    }
+
+    fn local_faults(&mut self) -> Vec<String> {
+        let sign = if self.rng.random() { '+' } else { '-' };
+        vec![
+            format!("slow-disk A {}ms", self.rng.random_range(20..=300)),
+            "fill-disk A".into(),
+            format!("clock A {sign}{}s", self.rng.random_range(2..=LONGEST_DRIFT_S)),
+            format!("clock A {}", WRONG_DATES[self.rng.random_range(0..WRONG_DATES.len())]),
+        ]
+    }
+
+    /// A disk or clock fault of the first node.
+    fn local_fault(&mut self) -> Step {
+        if self.local_faults.is_empty() {
+            self.local_faults = self.local_faults();
+            self.local_faults.shuffle(&mut self.rng);
+        }
+        Step::Do(self.local_faults.pop().unwrap_or_default().replace('A', "{0}"))
+    }
+
+    fn overlap(&mut self) -> Vec<Step> {
+        let mut first = self.fault(0);
+        let mut second = self.fault(1);
+        // Filling a store takes writes, which the other fault might keep from it.
+        if second.fills_disk() {
+            std::mem::swap(&mut first, &mut second);
+        }
+        vec![first, self.wait(0, 4000), second, self.wait(3000, 16_000)]
     }
 
     fn wait(&mut self, least_ms: u64, most_ms: u64) -> Step {
@@ -119,7 +186,12 @@ impl Plan {
         let rollout = Step::Rollout(self.rng.random_range(0..1000));
         match self.theme() {
             Theme::Single => vec![self.fault(0), self.wait(3000, 18_000)],
-            Theme::Overlap => vec![self.fault(0), self.wait(0, 4000), self.fault(1), self.wait(3000, 16_000)],
+            Theme::Overlap => self.overlap(),
+            Theme::Change => vec![self.local_fault(), self.wait(1000, 6000), Step::CheckFreshness],
+            Theme::UnfitAndKill => {
+                let cut = ["kill {0}", "reboot {0}", "kill {1}"][self.rng.random_range(0..3)];
+                vec![self.local_fault(), self.wait(0, 4000), step(cut), self.wait(3000, 16_000)]
+            }
             Theme::QuorumLoss => {
                 let verb = if self.rng.random() { "kill" } else { "stop-agent" };
                 let count = self.rng.random_range(self.nodes / 2 + 1..=self.nodes);
@@ -132,22 +204,31 @@ impl Plan {
             Theme::Replace => vec![Step::Replace],
         }
     }
-}
 
-impl Iterator for Plan {
-    type Item = Episode;
-
-    fn next(&mut self) -> Option<Episode> {
+    fn episode(&mut self) -> Episode {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         order.shuffle(&mut self.rng);
         // Every run starts by isolating a fenced pod, so that the fencing checker has data to check.
         if !std::mem::replace(&mut self.opened, true) {
             let isolate = Step::Do("partition {0} {rest}".to_owned());
             let steps = vec![self.wait(2000, 2000), isolate, Step::AwaitFencing, self.wait(2000, 2000)];
-            return Some(Episode { victim: Victim::Fenced, order, steps });
+            return Episode { victim: Victim::Fenced, order, steps };
         }
         let victim = [Victim::Leader, Victim::Fenced, Victim::Random][self.rng.random_range(0..3)];
-        Some(Episode { victim, order, steps: self.steps() })
+        Episode { victim, order, steps: self.steps() }
+    }
+}
+
+impl Iterator for Plan {
+    type Item = Episode;
+
+    fn next(&mut self) -> Option<Episode> {
+        loop {
+            let episode = self.episode();
+            if self.known_failures == KnownFailures::Play || !episode.is_known_to_fail() {
+                return Some(episode);
+            }
+        }
     }
 }
 
@@ -169,6 +250,7 @@ impl fmt::Display for Episode {
             Step::Wait(duration) => format!("wait {duration:?}"),
             Step::AwaitFencing => "wait for the pod's replacement".to_owned(),
             Step::Rollout(_) => "rollout".to_owned(),
+            Step::CheckFreshness => "check-freshness".to_owned(),
             Step::Replace => "replace a node".to_owned(),
         });
         write!(f, "{}; {{0}} is {victim}", steps.collect::<Vec<_>>().join(", "))
@@ -185,7 +267,7 @@ mod tests {
 
     #[test]
     fn the_seed_decides_the_plan() {
-        let plan = |seed| Plan::new(seed, 5).take(100).collect::<Vec<_>>();
+        let plan = |seed| Plan::new(seed, 5, KnownFailures::Skip).take(100).collect::<Vec<_>>();
         assert_eq!(plan(1), plan(1));
         assert_ne!(plan(1), plan(2));
     }
@@ -195,7 +277,7 @@ mod tests {
         for (seed, count) in (0..12).zip([3, 4, 5].into_iter().cycle()) {
             let nodes: Vec<String> = (1..=count).map(|number| format!("host{number}")).collect();
             let mut verbs = BTreeSet::new();
-            for episode in Plan::new(seed, count).take(40) {
+            for episode in Plan::new(seed, count, KnownFailures::Skip).take(80) {
                 assert!(!episode.steps.contains(&Step::Replace) || episode.steps.len() == 1);
                 for step in &episode.steps {
                     let Step::Do(text) = step else { continue };
@@ -206,7 +288,42 @@ mod tests {
                     }
                 }
             }
-            assert_eq!(verbs.len(), 14, "{verbs:?}");
+            assert_eq!(verbs.len(), 15, "{verbs:?}");
+        }
+    }
+
+    #[test]
+    fn disk_and_clock_faults_are_combined_with_power_cuts() {
+        let mut pairs = BTreeSet::new();
+        for episode in Plan::new(1, 3, KnownFailures::Skip).take(500) {
+            if let [Step::Do(first), _, Step::Do(second), _] = &episode.steps[..] {
+                pairs.insert((first.split(' ').next().unwrap().to_owned(), second.clone()));
+                assert!(!second.starts_with("fill-disk") || first.starts_with("fill-disk"), "{episode}");
+            }
+        }
+
+        for fault in ["slow-disk", "fill-disk", "clock"] {
+            for cut in ["kill {0}", "reboot {0}", "kill {1}"] {
+                assert!(pairs.contains(&(fault.to_owned(), cut.to_owned())), "{fault}, {cut}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_known_failures_are_left_out_by_default() {
+        let plan = |known_failures| {
+            let episodes = Plan::new(1, 3, known_failures).take(500);
+            episodes.map(|episode| episode.to_string()).collect::<Vec<_>>()
+        };
+        let checks_full_store =
+            |line: &String| line.starts_with("fill-disk") && line.contains("check-freshness");
+
+        for (known_failures, is_played) in [(KnownFailures::Skip, false), (KnownFailures::Play, true)] {
+            let plan = plan(known_failures);
+            assert_eq!(plan.iter().any(checks_full_store), is_played);
+            for date in WRONG_DATES {
+                assert!(plan.iter().any(|line| line.contains(date)), "{date}");
+            }
         }
     }
 }

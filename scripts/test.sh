@@ -20,11 +20,21 @@ if builds_as_caller; then
     trap 'return_to_builder "${CARGO_TARGET_DIR:-target}"/{tmp,nextest} target/nextest' EXIT
 fi
 
+# nextest ends a test after so many periods, so it is enough to stretch their number.
+options=(--locked --workspace)
+if [ -n "${SKEIN_TEST_SLOWDOWN:-}" ]; then
+    [[ $SKEIN_TEST_SLOWDOWN =~ ^([1-9][0-9]?|100)$ ]] || { echo "test: set SKEIN_TEST_SLOWDOWN to a whole number from 1 to 100" >&2; exit 2; }
+    awk -v factor="$SKEIN_TEST_SLOWDOWN" -v key='terminate-after = ' \
+        'match($0, key "[0-9]+") { sub(key "[0-9]+", key factor * substr($0, RSTART + length(key), RLENGTH - length(key))) } 1' \
+        .config/nextest.toml >.cache/nextest.toml
+    options+=(--config-file .cache/nextest.toml)
+fi
+
 if command -v cargo-nextest >/dev/null; then
-    "${nextest[@]}" run --locked --workspace "$@"
+    "${nextest[@]}" run "${options[@]}" "$@"
     # The simulator's own test: the same tests with bugs put in, which it has to find.
     # (The whole workspace is named so that no other crate is built again.)
-    [ $# -gt 0 ] || "${nextest[@]}" run --locked --workspace --features raft-store/planted-bugs --test sim planted
+    [ $# -gt 0 ] || "${nextest[@]}" run "${options[@]}" --features raft-store/planted-bugs --test sim planted
 else
     echo "test: no cargo-nextest, using cargo test"
     cargo test --locked --workspace --lib --bins --tests --no-fail-fast -- --test-threads=2 --skip upgrade:: --skip postgres:: --skip programs:: --skip sabotage_fails

@@ -1,6 +1,7 @@
 //! The setting that stretches the timeouts of the testbed and its tests on a slow machine.
 //!
-//! The few functions that wait apply it, so callers state their timeouts for an ordinary machine.
+//! The few functions that wait apply it, so callers state their timeouts for an ordinary machine. The kernel
+//! tests of other crates include this file, so it must not use the rest of the testbed.
 
 use std::env;
 use std::ops::RangeInclusive;

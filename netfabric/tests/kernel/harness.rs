@@ -12,6 +12,8 @@ use std::time::Duration;
 use netfabric::*;
 use nix::sched::{CloneFlags, setns, unshare};
 
+use crate::slowdown::stretch;
+
 /// A network namespace.
 #[derive(Clone, Debug)]
 pub struct Netns {
@@ -65,14 +67,14 @@ impl Netns {
     /// Connects and reads the server's greeting.
     pub fn tcp(&self, to: &str) -> io::Result<String> {
         let to: SocketAddr = to.parse().unwrap();
-        self.run(move || tcp(to, Duration::from_secs(2)))
+        self.run(move || tcp(to, stretch(Duration::from_secs(2))))
     }
 
     pub fn udp(&self, to: &str) -> io::Result<String> {
         let to: SocketAddr = to.parse().unwrap();
         self.run(move || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
-            socket.set_read_timeout(Some(Duration::from_millis(800)))?;
+            socket.set_read_timeout(Some(stretch(Duration::from_millis(800))))?;
             socket.connect(to)?;
             udp(&socket)
         })

@@ -9,6 +9,7 @@ use netfabric::overlap::{HostNetwork, is_vxlan_port_taken};
 use netfabric::{ChecksumOffload, Desired, HostPort, Protocol, Report};
 
 use crate::harness::{Netns, VIP, World};
+use crate::slowdown::stretch;
 
 async fn pass(world: &mut World, index: usize, change: impl FnOnce(&mut Desired)) -> Report {
     let mut desired = world.desired(index);
@@ -60,7 +61,7 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
     pass(&mut world, 0, ranges).await;
     world.nodes[0].netns.sh("ip addr add 192.168.77.70/24 dev u0; ip addr add 192.168.77.200/24 dev u0");
     let disturbed = world.nodes[0].fabric.as_ref().unwrap().disturbed();
-    tokio::time::timeout(Duration::from_secs(10), disturbed).await.unwrap();
+    tokio::time::timeout(stretch(Duration::from_secs(10)), disturbed).await.unwrap();
     let report = pass(&mut world, 0, ranges).await;
     assert_eq!(
         Vec::from_iter(report.node_port_addresses),

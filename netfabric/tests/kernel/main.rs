@@ -18,4 +18,6 @@ mod pods;
 mod raw_sockets;
 mod robust;
 mod services;
+#[path = "../../../testbed/src/slowdown.rs"]
+mod slowdown;
 mod vpn;

@@ -10,6 +10,7 @@ use nix::sys::socket::{MsgFlags, sendto};
 use socket2::{Domain, Socket, Type};
 
 use crate::harness::{Netns, Pod, World};
+use crate::slowdown::stretch;
 
 const VXLAN_PORT: u16 = 4789;
 const PORT: u16 = 9000;
@@ -75,7 +76,7 @@ fn send_in_all_ways(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
 
 fn bind(netns: &Netns, port: u16) -> UdpSocket {
     let socket = netns.run(move || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap());
-    socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    socket.set_read_timeout(Some(stretch(Duration::from_secs(10)))).unwrap();
     socket
 }
 
@@ -191,7 +192,7 @@ async fn ipv6_from_a_pod_is_dropped_even_if_the_host_enables_it() {
     assert!(socket.recv(&mut [0; 8]).is_err());
     send();
     socket.set_nonblocking(false).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    socket.set_read_timeout(Some(stretch(Duration::from_secs(10)))).unwrap();
     assert_eq!(socket.recv(&mut [0; 8]).unwrap(), 1, "without the rule it arrives");
 }
 

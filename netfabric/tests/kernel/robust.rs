@@ -7,6 +7,7 @@ use std::time::Duration;
 use netfabric::{Condition, Fabric, FabricConfig, Report};
 
 use crate::harness::{Netns, VIP, World};
+use crate::slowdown::stretch;
 
 #[tokio::test]
 async fn a_second_pass_changes_nothing() {
@@ -28,7 +29,7 @@ async fn a_restart_adopts_existing_state_and_keeps_connections() {
     world.web(&[far]);
     world.settle().await;
     let mut stream = world.nodes[0].pods[0].netns.run(|| TcpStream::connect((VIP, 80)).unwrap());
-    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    stream.set_read_timeout(Some(stretch(Duration::from_secs(2)))).unwrap();
     let mut greeting = [0; 64];
     assert!(stream.read(&mut greeting).unwrap() > 0);
     let mut echoes = |stream: &mut TcpStream| {
@@ -97,7 +98,7 @@ async fn external_damage_is_repaired() {
 /// Waits for the fabric to report an external change, then runs a pass.
 pub async fn told(world: &mut World, what: &str) -> Report {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(10), fabric.disturbed()).await;
+    let told = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.disturbed()).await;
     assert!(told.is_ok(), "{what}: nobody heard of it");
     world.pass(0).await
 }
@@ -266,7 +267,7 @@ async fn a_firewall_reload_that_replaces_only_its_own_table_keeps_connections() 
     let node = &world.nodes[0];
     let address = node.underlay();
     let mut stream = world.outside.run(move || TcpStream::connect((address, 30080)).unwrap());
-    stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    stream.set_read_timeout(Some(stretch(Duration::from_secs(2)))).unwrap();
     assert!(stream.read(&mut [0; 64]).unwrap() > 0);
     for _ in 0..2 {
         node.netns.sh("printf 'table inet filter\ndelete table inet filter\ntable inet filter {\nchain input { type filter hook input priority filter; }\n}\n' | nft -f -");

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use netfabric::{HostPort, Protocol};
 
 use crate::harness::{Netns, VIP, World, tcp, udp};
+use crate::slowdown::stretch;
 
 fn vip() -> String {
     format!("{VIP}:80")
@@ -147,7 +148,7 @@ impl Load {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), made).await.expect("connections are made");
+        tokio::time::timeout(stretch(Duration::from_secs(10)), made).await.expect("connections are made");
     }
 
     fn stop(self) -> usize {
@@ -207,7 +208,7 @@ async fn every_endpoint_gets_its_share() {
     world.settle().await;
     let heard: Vec<String> = world.nodes[0].netns.run(|| {
         let to = (VIP, 80).into();
-        (0..400).map(|_| tcp(to, Duration::from_secs(1)).unwrap()).collect()
+        (0..400).map(|_| tcp(to, stretch(Duration::from_secs(1))).unwrap()).collect()
     });
     for pod in &world.nodes[0].pods {
         let count = heard.iter().filter(|said| said.starts_with(&pod.uid)).count();
@@ -225,7 +226,7 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
     let socket = world.nodes[0].netns.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.connect((VIP, 80)).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        socket.set_read_timeout(Some(stretch(Duration::from_secs(1)))).unwrap();
         socket
     });
     assert!(udp(&socket).unwrap().starts_with("n2-10"));
@@ -257,7 +258,7 @@ async fn a_syn_to_an_unresponsive_endpoint_is_retried_elsewhere() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), under_way).await.expect("the SYN is under way");
+    tokio::time::timeout(stretch(Duration::from_secs(5)), under_way).await.expect("the SYN is under way");
     world.web(&[near]);
     let report = world.pass(0).await;
     assert_eq!(report.failures, []);

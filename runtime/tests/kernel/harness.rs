@@ -17,6 +17,7 @@ use runtime::{Config, Events, LogOptions, OpenError, Runtime};
 use tokio::io::AsyncReadExt;
 
 use crate::images;
+use crate::slowdown::stretch;
 
 const BASE: &str = "/var/tmp";
 const CGROUPS: &str = "/sys/fs/cgroup";
@@ -144,7 +145,7 @@ pub fn shims(dir: &Path) -> Vec<i32> {
     pids.filter(is_ours).collect()
 }
 
-/// Polls until `answer` returns a value. Panics after 10 seconds.
+/// Polls until `answer` returns a value. Panics after 10 seconds, or later on a slow machine.
 pub async fn until<T>(what: &str, mut answer: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
@@ -154,9 +155,9 @@ pub async fn until<T>(what: &str, mut answer: impl AsyncFnMut() -> Option<T>) ->
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), asked)
+    tokio::time::timeout(stretch(Duration::from_secs(10)), asked)
         .await
-        .unwrap_or_else(|_| panic!("not within 10 s: {what}"))
+        .unwrap_or_else(|_| panic!("timed out: {what}"))
 }
 
 /// Whether a process has exited or is a zombie.
@@ -229,7 +230,10 @@ impl Host {
 
     pub async fn event(&mut self) -> Event {
         let events = self.events.as_mut().unwrap();
-        tokio::time::timeout(Duration::from_secs(10), events.recv()).await.expect("no event").unwrap()
+        tokio::time::timeout(stretch(Duration::from_secs(10)), events.recv())
+            .await
+            .expect("no event")
+            .unwrap()
     }
 
     pub async fn pod(&self, uid: &str) -> PodUid {

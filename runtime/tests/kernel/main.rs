@@ -7,6 +7,8 @@
 
 mod harness;
 mod images;
+#[path = "../../../testbed/src/slowdown.rs"]
+mod slowdown;
 
 mod apparmor;
 mod basics;

@@ -8,6 +8,7 @@ use runtime::spec::{HostPathKind, Mount, MountSource, PodSpec, VolumeFile};
 use runtime::state::ContainerStatus;
 
 use crate::harness::{container, is_gone, on_host, shims, until};
+use crate::slowdown::stretch;
 
 fn empty_dir(name: &str, target: &str, memory: bool) -> Mount {
     let name = VolumeName::new(name).unwrap();
@@ -200,7 +201,7 @@ fn many_pods_leave_nothing() {
         println!("create_pod: p50 {:?}; with start_container: p50 {:?}", pods[middle], took[middle]);
         println!("the slowest: {:?}", took[took.len() - 1]);
         println!("shim PSS: {:?} KiB", shims(&host.dir).into_iter().map(pss).collect::<Vec<_>>());
-        assert!(took[middle] < Duration::from_millis(500));
+        assert!(took[middle] < stretch(Duration::from_millis(500)));
     });
 }
 

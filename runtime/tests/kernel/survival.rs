@@ -7,6 +7,7 @@ use runtime::state::{ContainerStatus, Event, ExitReason};
 use runtime::{LogOptions, OpenError, StartError};
 
 use crate::harness::{container, is_gone, on_host, shims, until};
+use crate::slowdown::stretch;
 
 #[test]
 fn a_new_agent_finds_containers_exit_codes_and_logs() {
@@ -227,7 +228,7 @@ fn a_stopped_shim_cannot_hold_up_removal() {
         nix::sys::signal::kill(shim, nix::sys::signal::SIGSTOP).unwrap();
         let begun = runtime::clock::monotonic();
         host.runtime().remove_pod(&uid).await.unwrap();
-        assert!(begun.elapsed() < Duration::from_secs(10));
+        assert!(begun.elapsed() < stretch(Duration::from_secs(10)));
     });
 }
 

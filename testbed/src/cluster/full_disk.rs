@@ -33,22 +33,30 @@ const MOST_WRITES: usize = 40;
 const DELETE_LIMIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// How far a `fill-disk` got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filled {
+    Completely,
+    /// The cluster's writes do not reach the node, so its store will be full only after later ones.
+    OnlyDisk,
+}
+
 impl Nodes {
-    pub fn fill_disk(&self, host: &Host) -> Result<(), ClusterError> {
+    pub fn fill_disk(&self, host: &Host) -> Result<Filled, ClusterError> {
         self.change(host, |node| node.full_disk = true);
         self.take_free_space(host)?;
 
         // A stopped agent needs a new segment as soon as it starts.
         if self.is_bare || self.find(host.name())?.1 != NodeState::Running {
-            return Ok(());
+            return Ok(Filled::Completely);
         }
 
-        let exhausted = self.exhaust_store(host);
+        let filled = self.exhaust_store(host);
         self.delete_ballast(Duration::ZERO);
-        exhausted?;
 
         // The store gave back the unused end of its last segment.
-        self.take_free_space(host)
+        self.take_free_space(host)?;
+        Ok(filled)
     }
 
     pub fn take_free_space(&self, host: &Host) -> Result<(), ClusterError> {
@@ -69,27 +77,23 @@ impl Nodes {
         }
     }
 
-    fn exhaust_store(&self, host: &Host) -> Result<(), ClusterError> {
-        let name = host.name();
-        let what = format!("a write that fills the store of {name}, which needs a quorum");
-
+    fn exhaust_store(&self, host: &Host) -> Filled {
         for round in 0..MOST_WRITES {
-            let is_full = self.wait(&what, || {
+            let is_full = self.wait("a write", || {
                 if self.is_store_full(host) {
                     return Ok(true);
                 }
                 self.write_ballast(round).map(|()| false)
-            })?;
+            });
 
-            if is_full {
-                return Ok(());
+            match is_full {
+                Ok(true) => return Filled::Completely,
+                Ok(false) => {}
+                // There is no quorum.
+                Err(_) => break,
             }
         }
-
-        Err(ClusterError::Seen(format!(
-            "the disk of {name} is full, but its store is not, because the cluster's writes do not reach it: \
-             run 'heal', and fill the disk before other faults"
-        )))
+        Filled::OnlyDisk
     }
 
     fn is_store_full(&self, host: &Host) -> bool {

@@ -10,6 +10,7 @@ use scenario::fault::{Fault, Group, Target};
 
 use super::driver::{TIMEOUT, lock};
 use super::error::ClusterError;
+use super::full_disk::Filled;
 use super::network::Cut;
 use super::nodes::{Node, Nodes, in_parallel};
 use crate::host::Host;
@@ -42,6 +43,13 @@ impl Nodes {
             Fault::Heal { all } => {
                 hosts = self.heal(*all)?;
                 self.delete_leftover_ballast();
+            }
+            Fault::FillDisk { .. } => {
+                for host in &hosts {
+                    if self.fill_disk(host)? == Filled::OnlyDisk {
+                        description += " (its store is not full yet: the cluster's writes do not reach it)";
+                    }
+                }
             }
             Fault::Add => {
                 let host = self.boot_new()?;
@@ -153,9 +161,9 @@ impl Nodes {
                 self.change(host, |node| node.slow_disk = Some(*time).filter(|time| !time.0.is_zero()));
                 self.apply_disk_faults(host)
             }
-            Fault::FillDisk { .. } => self.fill_disk(host),
             Fault::Clock { offset, .. } => self.offset_clock(host, *offset),
             Fault::Start { .. }
+            | Fault::FillDisk { .. }
             | Fault::Partition { .. }
             | Fault::Heal { .. }
             | Fault::Add

@@ -3,11 +3,13 @@
 //! An unmount writes the page cache back, so the file system must be shut down first. The shutdown makes every
 //! call fail, which no process of the host may live to see. The host's mounts are therefore kept past its death.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use super::{DATA_DIRECTORY, Host, HostError, Kind};
+use crate::init::PATH;
 use crate::{clock, sys};
 
 const RELEASE_LIMIT: Duration = Duration::from_secs(60);
@@ -43,9 +45,8 @@ impl Host {
     }
 }
 
+/// losetup compares inodes. The path that the kernel reports for a loop device is wrong once its mount is detached.
 fn has_loop_device(image: &Path) -> bool {
-    let devices = fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    devices
-        .filter_map(|device| fs::read_to_string(device.path().join("loop/backing_file")).ok())
-        .any(|backing_file| Path::new(backing_file.trim_end()) == image)
+    let listed = Command::new("losetup").env("PATH", PATH).arg("--associated").arg(image).output();
+    listed.is_ok_and(|listed| !listed.stdout.is_empty())
 }

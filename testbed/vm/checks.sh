@@ -7,11 +7,11 @@
 # As root. Wants what `scripts/setup.sh vm` installs, and what `make package` makes. PATIENCE multiplies every timeout. The default
 # of 3 suits emulation on two cores, where starting a pod can take 20 seconds. They fail if anything else keeps those cores busy.
 set -euo pipefail
-PATIENCE=${PATIENCE:-3}
+PATIENCE=${PATIENCE:-$((3 * ${SKEIN_TEST_SLOWDOWN:-1}))}
 cd "$(dirname "$0")/../.."
-# The first four, nfs, encryption, debian13 and arm64 have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
+# The first four, and nfs and all after it, have machines of their own. Each of the others goes on with what those before have left; host2 is a stranger afterwards.
 # A new check also belongs in one of the vm stages of .ci/run.
-checks=(upgrade upgrade-data takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64)
+checks=(upgrade upgrade-data takeover removal example doctor devices memory swap unit network drills shutdown plug reset nfs encryption debian13 arm64 minimal host docker cgroup2)
 for check in "$@"; do
     [[ " ${checks[*]} " = *" $check "* ]] || { echo "vm: there is no check '$check', only: ${checks[*]}" >&2; exit 2; }
 done
@@ -23,6 +23,11 @@ work=$(mktemp -d /var/tmp/skein-vm.XXXXXX)
 . testbed/vm/upgrade.sh
 . testbed/vm/nfs.sh
 . testbed/vm/encryption.sh
+. testbed/vm/minimal-check.sh
+. testbed/vm/host.sh
+. testbed/vm/workstation.sh
+. testbed/vm/docker.sh
+. testbed/vm/cgroup2.sh
 trap 'testbed down >/dev/null; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
@@ -33,7 +38,7 @@ expect() { if [ "$2" = "$3" ]; then ok "$1: $2"; else fail "$1: $2 instead of $3
 
 # busybox_image ARCH FILE
 busybox_image() {
-    local root=$work/image layer digest from=/bin/busybox
+    local root=$work/image layer digest from=$(command -v busybox)
     [ "$1" = amd64 ] || from=$(find ".cache/cross/$1" -type f -path '*/bin/busybox')
     mkdir -p "$root/bin" "$root/www" "$work/archive"
     cp "$from" "$root/bin/"
@@ -371,7 +376,7 @@ check_reset() {
 
 busybox_image amd64 "$work/busybox.tar"
 for check in "${checks[@]}"; do
-    if [[ $check =~ nfs|encryption|debian13|arm64 ]]; then
+    if [[ $check =~ nfs|encryption|debian13|arm64|minimal|host|docker|cgroup2 ]]; then
         has_cluster=
     elif [[ $check =~ upgrade|takeover|removal ]]; then
         forget_all

@@ -1,8 +1,8 @@
-# The check of skein beside a running Docker daemon, for checks.sh. host1 is a cluster of one node with the image busybox:1, and has
-# Docker installed but stopped. $work/docker.tar is a Docker archive of that image.
+# The check of skein beside a running Docker daemon, for checks.sh, on a workstation (workstation.sh).
 # shellcheck shell=bash disable=SC2154,SC2016
 
 check_docker() {
+    docker_node
     docker_workloads
 
     quietly 1 systemctl start docker
@@ -16,6 +16,14 @@ check_docker() {
     docker_connections "restarted" DROP
 
     docker_reset
+}
+
+# A cluster of one node. Docker is installed, but not running.
+docker_node() {
+    workstation
+    install_on 1
+    give 1 "$work/busybox.tar"
+    quietly 1 'skein init && skein image load busybox.tar'
 }
 
 # Two pods, a NodePort and a published port. The outside host serves a page, and has a route to Docker's networks.

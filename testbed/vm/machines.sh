@@ -4,7 +4,7 @@
 
 mkdir "$work/tool"
 tar -xzf target/dist/skein_*.tar.gz -C "$work/tool" --strip-components=1 --wildcards '*/skein-testbed'
-testbed() { SKEIN_CACHE=$PWD/.cache "$work/tool/skein-testbed" "$1" --directory "$work/machines" "${@:2}"; }
+testbed() { SKEIN_CACHE=${machine_cache:-$PWD/.cache} "$work/tool/skein-testbed" "$1" --directory "$work/machines" "${@:2}"; }
 
 address() { echo "10.77.0.1$1"; }
 is_on() { [ "$(testbed status -o json | jq -r ".nodes[$1 - 1].state")" != down ]; }

@@ -65,7 +65,7 @@ write_minimal_initrd() {
     local version command module
     local position=10
 
-    mkdir -p "$tree"/{bin,dev,modules,root}
+    mkdir -p "$tree"/{bin,dev,disk,modules}
     cp "$root/bin/busybox" "$tree/bin/"
     # The testbed boots this program to find out whether KVM works.
     ln -s busybox "$tree/bin/true"
@@ -88,10 +88,10 @@ busybox mount -t devtmpfs devtmpfs /dev
 for module in /modules/*.ko; do
     busybox insmod "$module"
 done
-busybox mount -t ext4 /dev/vda1 /root
-busybox mount -t proc proc /root/proc
-busybox mount --move /dev /root/dev
-exec busybox switch_root /root /sbin/init
+busybox mount -t ext4 /dev/vda1 /disk
+busybox mount -t proc proc /disk/proc
+busybox mount --move /dev /disk/dev
+exec busybox switch_root /disk /sbin/init
 INIT
 
     (cd "$tree" && find . | ./bin/busybox cpio -o -H newc)

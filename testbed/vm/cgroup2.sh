@@ -1,0 +1,84 @@
+# The check of checks.sh that runs the demo and the tests on a workstation (workstation.sh), whatever cgroup version this
+# machine has. The test binaries are built here.
+# shellcheck shell=bash disable=SC2154,SC2016
+
+# An emulated machine runs them about ten times slower.
+WORKSTATION_SLOWDOWN=$((10 * ${SKEIN_TEST_SLOWDOWN:-1}))
+
+# The cluster tests that depend most on cgroups, mounts and the kernel's version. Each is a part of a test's name.
+CLUSTER_TESTS=(
+    one_host_carries_on_through_kills_of_agent_and_host
+    a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns
+    fencing::a_partitioned_pod_is_frozen_before_its_replacement_starts
+    fencing::a_fenced_pod_pauses_during_quorum_loss
+    container_files::process_settings_logs_and_copies
+    container_lifecycle::container_states_survive_a_killed_agent
+    exhaustion::pods_are_held_to_their_storage_and_process_limits
+    monitoring::usage_is_reported
+    node::a_killed_shim_is_reported
+    node::an_ended_pod_gives_back
+    node_reconnection::a_partitioned_node_stops_its_replaced_pods
+    pod_settings::pod_settings_apply
+)
+
+# Prints a line "PACKAGE/TARGET EXECUTABLE" for each integration test and program, with paths relative to the checkout.
+built_executables() {
+    scripts/cargo.sh build --locked --quiet --workspace --all-targets --message-format json |
+        jq -r --arg root "$PWD/" '
+            select(.executable and (.target.kind == ["test"] or (.profile.test | not)))
+            | "\(.manifest_path | split("/")[-2])/\(.target.name) \(.executable | ltrimstr($root))"'
+}
+
+# executable PACKAGE/TARGET
+executable() {
+    awk -v name="$1" '$1 == name { print $2; found = 1 } END { exit !found }' "$work/executables"
+}
+
+# workstation_step WHAT COMMAND: runs a command line in the workstation's checkout, and shows its output if it fails.
+workstation_step() {
+    local started=$SECONDS
+
+    if quietly 1 "cd $(printf %q "$PWD") && $2"; then
+        ok "cgroup2: $1 ($((SECONDS - started)) s)"
+    else
+        fail "cgroup2: $1"
+    fi
+}
+
+# run_tests PACKAGE/TARGET [FILTER]: fails also if no test matches.
+run_tests() {
+    local command
+    command="SKEIN_TEST_SLOWDOWN=$WORKSTATION_SLOWDOWN $(executable "$1") --test-threads 1 ${2:-}"
+
+    workstation_step "$1${2:+ $2}" "set -o pipefail; $command 2>&1 | tee /tmp/tests && grep -q '^test result: ok. [1-9]' /tmp/tests"
+}
+
+check_cgroup2() {
+    local suites=(runtime/kernel images/kernel netfabric/kernel testbed/hosts)
+    local files=()
+    local name
+
+    built_executables >"$work/executables"
+    for name in "${suites[@]}" testbed/cluster runtime/runtime-host; do
+        files+=("$(executable "$name")")
+    done
+    # The machine has no mirror to build the demo's images from.
+    SKEIN_CACHE=$PWD/.cache "$work/tool/skein-testbed" images >"$work/images"
+    mapfile -t -O ${#files[@]} files < <(xargs -d '\n' realpath --relative-to . <"$work/images")
+    workstation "${files[@]}"
+
+    expect "cgroup2: the system" \
+        "$(on 1 'echo $(stat -fc %T /sys/fs/cgroup) $(cat /proc/1/comm) $(aa-enabled)')" "cgroup2fs systemd Yes"
+    quietly 1 systemctl start docker
+    workstation_step "the demo, as a user under sudo and beside Docker" \
+        "runuser -u $WORKSTATION_USER -- sudo make demo ARGS=--once SKEIN_BIN=target/debug/skein SKEIN_TEST_SLOWDOWN=$WORKSTATION_SLOWDOWN"
+    sed 's/^/     /' "$work/said"
+
+    for name in "${suites[@]}"; do
+        run_tests "$name"
+    done
+    for name in "${CLUSTER_TESTS[@]}"; do
+        run_tests testbed/cluster "$name"
+    done
+    expect "cgroup2: cgroups that the tests left" "$(on 1 'find /sys/fs/cgroup -path "*/skein*" -type d')" ""
+}

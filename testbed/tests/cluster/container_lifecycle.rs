@@ -9,6 +9,8 @@ use crate::world::World;
 /// Counts in /count, about twenty times a second.
 const COUNTER: &str = "sh -c 'trap \"exit 3\" TERM; while :; do echo x >> /count; sleep 0.05; done'";
 const CHECK: &str = "--health-cmd 'cat /ok' --health-interval 200ms --health-retries 2";
+/// Checks that fail before the test has created `/ok` do not count.
+const START_PERIOD: &str = "--health-start-period 1h --health-start-interval 100ms";
 
 fn field(user: &User, name: &str, path: &str) -> String {
     user.ends(&format!("skein inspect -f '{{{{.State.{path}}}}}' {name}")).1
@@ -60,9 +62,8 @@ pub fn a_created_container_holds_no_port_and_runs_only_when_started(world: &Worl
 
 pub fn a_health_check_sets_the_status_and_writes_only_its_changes(world: &World) {
     let user = User::new(world, "health");
-    let early = "--health-start-period 1h --health-start-interval 100ms";
     user.says(&format!(
-        "skein run -d --node host2 --name h --restart always {CHECK} {early} small:1 sleep 1000"
+        "skein run -d --node host2 --name h --restart always {CHECK} {START_PERIOD} small:1 sleep 1000"
     ));
     user.says("skein run -d --name slow --health-cmd 'sleep 9' --health-timeout 200ms --health-interval 100ms small:1 sleep 1000");
     let health = |name| field(&user, name, "Health.Status");
@@ -91,7 +92,7 @@ pub fn a_health_check_sets_the_status_and_writes_only_its_changes(world: &World)
 pub fn a_paused_container_is_frozen_until_it_is_resumed_or_stopped(world: &World) {
     let user = User::new(world, "paused");
     user.says(&format!(
-        "skein run -d --name p -l tier=web {CHECK} small:1 {COUNTER} && skein exec p touch /ok"
+        "skein run -d --name p -l tier=web {CHECK} {START_PERIOD} small:1 {COUNTER} && skein exec p touch /ok"
     ));
     world.until("it is healthy", || field(&user, "p", "Health.Status") == "healthy");
     user.fails("skein unpause p", 1, "container p is not paused");

@@ -5,6 +5,7 @@
 //! transaction, [`super::stateful_set`] in two).
 
 mod failover;
+mod grace;
 
 use api::typed::ConditionStatus::False;
 use api::typed::{

@@ -9,15 +9,13 @@ use api::typed::{Node, PodPhase};
 use jiff::{SignedDuration, Timestamp};
 use raft_store::version;
 
+use super::grace::{self, LAST_ATTEMPT_SECONDS};
 use crate::cache::Cached;
 use crate::fencing::{self, LEASE_SECONDS, Record, policy};
 use crate::health::{self, Health};
 use crate::key::{MEMBERS, ObjectKey};
 use crate::pod::{PodInfo, Tolerance};
 use crate::step::Context;
-
-/// How long a Job's last attempt is kept after its node becomes unreachable. Abandoning it fails the Job, which a short partition must not do.
-const LAST_ATTEMPT_SECONDS: i64 = 45;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
@@ -92,29 +90,13 @@ fn decide_ignoring_pause(
             None => Decision::Stay(Reason::NotFenced),
         };
     }
-    let after = |seconds, reason| {
-        let since = health::unreachable_since(node).unwrap_or(Timestamp::UNIX_EPOCH);
-        match since.checked_add(SignedDuration::from_secs(seconds)) {
-            Ok(due) if due <= cx.now.wall => Decision::Abandon,
-            Ok(due) => Decision::Wait(due, reason),
-            Err(_) => Decision::Stay(reason),
-        }
-    };
-    // A Job's pods on one node are lost together, which can use up its retries at once.
-    let lost_pods = cx
-        .cache
-        .counts(&info.group)
-        .find(|(name, _)| *name == info.node)
-        .map_or(1, |(_, count)| count.active);
-    let is_last_attempt = policy::is_last_attempt(cx.cache, pod, lost_pods.max(1));
-    match policy::toleration(pod) {
-        _ if Health::of(node) == Health::AgentDown => Decision::Stay(Reason::Other),
-        _ if is_deleting => Decision::Abandon,
-        Tolerance::None if is_last_attempt => after(LAST_ATTEMPT_SECONDS, Reason::LastAttempt),
-        Tolerance::None => Decision::Abandon,
-        Tolerance::Seconds(seconds) => after(seconds.max(0), Reason::Toleration),
-        Tolerance::Forever => Decision::Stay(Reason::Toleration),
+    if Health::of(node) == Health::AgentDown {
+        return Decision::Stay(Reason::Other);
     }
+    if is_deleting {
+        return Decision::Abandon;
+    }
+    grace::decide(cx, pod, info, node)
 }
 
 /// Waits for the lease to expire on the monotonic clock; the wall-clock time only determines when to check again.

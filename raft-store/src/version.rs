@@ -60,6 +60,12 @@ pub const ENCRYPTION: Version = Version(5);
 pub const API_ADDRESS: Version = Version(5);
 /// Added MetalLB's annotations, and load balancer addresses that several Services share.
 pub const SHARED_ADDRESSES: Version = Version(5);
+/// The leader's verdict on nodes that are alive but unfit.
+pub const FITNESS: Version = Version(6);
+/// Fencing of every pod that promises a single writer, and a longer wait for pods that lose work or data by moving.
+pub const CAUTIOUS_FAILOVER: Version = Version(6);
+/// Nodes compare their clocks with those of the voters.
+pub const CLOCK_CHECKS: Version = Version(6);
 
 /// The cluster versions that a binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

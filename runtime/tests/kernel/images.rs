@@ -89,8 +89,9 @@ pub fn busybox_layer() -> Vec<u8> {
     tar.into_inner().unwrap()
 }
 
+/// Valid gzip, but not compressed: in a development build, that takes longer than most tests.
 pub fn gzip(bytes: &[u8]) -> Vec<u8> {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()
 }

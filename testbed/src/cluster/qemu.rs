@@ -100,11 +100,18 @@ impl Qemu {
 
         let system = self.system(host);
         let parameters = system.boot_parameters(host.name(), host.address());
-        let is_accelerated = self.has_kvm && !system.is_arm();
+        let accelerator = if self.has_kvm && !system.is_arm() {
+            "kvm"
+        } else if prerequisites::supports_threads(system) {
+            "tcg,thread=multi,tb-size=256"
+        } else {
+            "tcg,thread=single,tb-size=256"
+        };
+
         let mut qemu = OwnedChild::command(system.emulator().0);
         qemu.current_dir(host.directory());
         qemu.args(system.machine(&self.cache, self.config.size, &parameters));
-        qemu.args(["-accel", if is_accelerated { "kvm" } else { "tcg,thread=multi,tb-size=256" }]);
+        qemu.args(["-accel", accelerator]);
         qemu.args(["-device", "virtio-rng-pci", "-qmp", "unix:qmp.sock,server=on,wait=off"]);
 
         qemu.args(["-drive", "file=disk,format=qcow2,if=virtio,id=disk"]);

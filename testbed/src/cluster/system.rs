@@ -9,6 +9,13 @@ use serde::{Deserialize, Serialize};
 use super::DriverKind;
 use crate::bed::OUTSIDE;
 
+/// Without the features that are slow to emulate. With the first two, the kernel and libc copy memory byte by byte.
+const X86_CPU: &str = "max,-erms,-fsrm,-la57,-pku";
+/// A Raspberry Pi 4's CPU. `max` has pointer authentication, which is very slow to emulate.
+const ARM_CPU: &str = "cortex-a72 -machine virt";
+/// Turns off self-tests and hardening that are slow to emulate, and that no test depends on.
+const KERNEL_SHORTCUTS: &str = "cryptomgr.notests mitigations=off init_on_alloc=0";
+
 /// The settings of the QEMU driver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
 pub struct Machines {
@@ -113,21 +120,22 @@ impl System {
     /// The kernel parameters of a node.
     pub fn boot_parameters(self, name: &str, address: Ipv4Addr) -> String {
         if self == System::Minimal {
-            // Boot messages, self-tests and the defenses against speculative execution are slow to emulate.
-            let shortcuts = "quiet cryptomgr.notests mitigations=off no_timer_check tsc=reliable";
-            return format!("{shortcuts} ip={address}::{OUTSIDE}:255.255.255.0:{name}:eth0:off");
+            // Boot messages and the calibration of timers are slow to emulate.
+            let shortcuts = "quiet no_timer_check tsc=reliable";
+            return format!(
+                "{KERNEL_SHORTCUTS} {shortcuts} ip={address}::{OUTSIDE}:255.255.255.0:{name}:eth0:off"
+            );
         }
 
         format!(
-            "root=LABEL=root rw net.ifnames=0 systemd.hostname={name} \
+            "{KERNEL_SHORTCUTS} root=LABEL=root rw net.ifnames=0 systemd.hostname={name} \
              ip={address}::{OUTSIDE}:255.255.255.0::eth0:off:{OUTSIDE} systemd.wants=systemd-network-generator.service"
         )
     }
 
     /// QEMU's arguments for a machine that boots with these kernel parameters.
     pub fn machine(self, cache: &Path, size: MachineSize, parameters: &str) -> Vec<OsString> {
-        // A Raspberry Pi 4's CPU. `max` has pointer authentication, which is very slow to emulate.
-        let model = if self.is_arm() { "cortex-a72 -machine virt" } else { "max" };
+        let model = if self.is_arm() { ARM_CPU } else { X86_CPU };
         let cpus = size.cpus.unwrap_or(1);
         let memory_mib = size.memory_mib.unwrap_or(1024);
         let hardware = format!("-cpu {model} -smp {cpus} -m {memory_mib} -nodefaults -display none");

@@ -61,3 +61,33 @@ pub fn boots_with_kvm(system: System, cache: &Path) -> bool {
     let output = process::run(qemu, "qemu".to_owned(), &[], KVM_TIMEOUT);
     output.is_ok_and(|output| output.success() && output.stdout.contains("kill init! exitcode=0x00000000"))
 }
+
+/// Whether QEMU can emulate each CPU in a thread of its own. Before 8.1, a CPU may then run code that another has
+/// just patched, and the guest's kernel panics with "Oops: int3".
+pub fn supports_threads(system: System) -> bool {
+    let output = Command::new(system.emulator().0).arg("--version").output();
+    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+
+    text.ok().and_then(|text| parse_version(&text)).is_some_and(|version| version >= (8, 1))
+}
+
+/// The major and minor version in the output of `--version`.
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.strip_prefix("QEMU emulator version ")?.split('.');
+    let major = numbers.next()?.parse().ok()?;
+    let minor = numbers.next()?.parse().ok()?;
+
+    Some((major, minor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_version;
+
+    #[test]
+    fn the_version_of_qemu_is_read_as_numbers() {
+        assert_eq!(parse_version("QEMU emulator version 7.2.22 (Debian 1:7.2+dfsg-7)\n"), Some((7, 2)));
+        assert_eq!(parse_version("QEMU emulator version 10.0.2\n"), Some((10, 0)));
+        assert_eq!(parse_version("command not found"), None);
+    }
+}

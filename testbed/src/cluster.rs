@@ -35,6 +35,7 @@ pub use driver::DriverKind;
 pub(crate) use driver::lock;
 pub use error::ClusterError;
 pub use namespaces::shell_in;
+pub use nodes::init_command;
 pub use scenario::cluster::{Applied, NodeState, NodeStatus};
 pub use scenario::fault::{Fault, Group, Percent, Port, Span, Target};
 pub use system::{MachineSize, Machines, System};

@@ -12,8 +12,8 @@ use super::error::ClusterError;
 use super::network::Network;
 use super::wrong_clock::WrongClock;
 use crate::bed::Bed;
-use crate::clock;
 use crate::host::Host;
+use crate::{clock, slowdown};
 
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -59,11 +59,19 @@ pub fn in_parallel<T: Send>(
     })
 }
 
+/// The command that creates a cluster. A very slow machine also needs longer timeouts between the nodes.
+pub fn init_command() -> Vec<&'static str> {
+    match slowdown::factor() {
+        Ok(5..) => vec!["skein", "init", "--timeout-factor", "3"],
+        _ => vec!["skein", "init"],
+    }
+}
+
 impl Nodes {
     pub fn form(&self, count: usize) -> Result<(), ClusterError> {
         let hosts = &self.bed.hosts()[..count];
         in_parallel(hosts, |host| self.power_on(host))?;
-        self.driver.ok(&hosts[0], &["skein", "init"], &[], self.scaled(TIMEOUT))?;
+        self.driver.ok(&hosts[0], &init_command(), &[], self.scaled(TIMEOUT))?;
         hosts[1..].iter().try_for_each(|host| self.join(host))?;
         hosts.iter().try_for_each(|host| self.wait_ready(host))?;
         let wanted = (count.min(5) - 1) / 2 * 2 + 1;

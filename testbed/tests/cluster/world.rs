@@ -60,7 +60,7 @@ impl World {
     /// Makes agents that were told nothing one cluster, with the small image loaded.
     pub fn unite(&self) {
         let hosts = self.bed.hosts().len();
-        self.run(0, &["skein", "init"]);
+        self.run(0, &testbed::cluster::init_command());
         (1..hosts).for_each(|index| self.join(0, index));
         let voters = raft_store::autopilot::wanted_voters(hosts, None);
         self.until("the voters vote", || {

@@ -1,4 +1,4 @@
-# The check of checks.sh that runs the demo and the tests on a workstation (workstation.sh), whatever cgroup version this
+# The checks of checks.sh that run the demo and the tests on a workstation (workstation.sh), whatever cgroup version this
 # machine has. The test binaries are built here.
 # shellcheck shell=bash disable=SC2154,SC2016
 
@@ -53,13 +53,13 @@ run_tests() {
     workstation_step "$1${2:+ $2}" "set -o pipefail; $command 2>&1 | tee /tmp/tests && grep -q '^test result: ok. [1-9]' /tmp/tests"
 }
 
-check_cgroup2() {
-    local suites=(runtime/kernel images/kernel netfabric/kernel testbed/hosts)
+# test_workstation PACKAGE/TARGET…: starts a workstation that has these executables and the demo's images.
+test_workstation() {
     local files=()
     local name
 
     built_executables >"$work/executables"
-    for name in "${suites[@]}" testbed/cluster runtime/runtime-host; do
+    for name in "$@"; do
         files+=("$(executable "$name")")
     done
     # The machine has no mirror to build the demo's images from.
@@ -69,16 +69,34 @@ check_cgroup2() {
 
     expect "cgroup2: the system" \
         "$(on 1 'echo $(stat -fc %T /sys/fs/cgroup) $(cat /proc/1/comm) $(aa-enabled)')" "cgroup2fs systemd Yes"
+}
+
+expect_no_cgroups() {
+    expect "cgroup2: cgroups that the tests left" "$(on 1 'find /sys/fs/cgroup -path "*/skein*" -type d')" ""
+}
+
+check_cgroup2() {
+    local name
+
+    test_workstation testbed/cluster
     quietly 1 systemctl start docker
     workstation_step "the demo, as a user under sudo and beside Docker" \
         "runuser -u $WORKSTATION_USER -- sudo make demo ARGS=--once SKEIN_BIN=target/debug/skein SKEIN_TEST_SLOWDOWN=$WORKSTATION_SLOWDOWN"
     sed 's/^/     /' "$work/said"
 
-    for name in "${suites[@]}"; do
-        run_tests "$name"
-    done
     for name in "${CLUSTER_TESTS[@]}"; do
         run_tests testbed/cluster "$name"
     done
-    expect "cgroup2: cgroups that the tests left" "$(on 1 'find /sys/fs/cgroup -path "*/skein*" -type d')" ""
+    expect_no_cgroups
+}
+
+check_cgroup2-kernel() {
+    local suites=(runtime/kernel images/kernel netfabric/kernel testbed/hosts)
+    local name
+
+    test_workstation "${suites[@]}" runtime/runtime-host
+    for name in "${suites[@]}"; do
+        run_tests "$name"
+    done
+    expect_no_cgroups
 }

@@ -92,6 +92,6 @@ workstation() {
         while directory=${directory%/*} && [ -n "$directory" ]; do chmod a+x "$root$directory"; done
     '
 
-    machine_cache=$WORKSTATION_CACHE testbed up --driver qemu --bare --nodes 1 --system debian-13 --cpus 2 --memory 4096 >/dev/null
+    machine_cache=$WORKSTATION_CACHE testbed up --driver qemu --bare --nodes 1 --system debian-13 --memory 4096 >/dev/null
     power_on 1
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::cache::Cached;
 use super::key::ObjectKey;
 use super::step::{Context, Step};
-use super::{admission, conditions, garbage, removal, template};
+use super::{admission, conditions, garbage, removal, template, wrong_clock};
 
 /// The scheduled time of a run. Jobs that users create from the template lack this annotation.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -35,7 +35,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         .copied()
         .collect();
     record_finished(cron, &jobs, &running, &mut step);
-    update_last_success(&jobs, &mut object);
+    forget_future_times(cx, cron, &mut object, &mut step);
+    update_last_success(cx, &jobs, &mut object);
     let run = if cron.object.is_deleting() || garbage::is_collectable(cx, &cron.object) {
         None
     } else {
@@ -87,11 +88,32 @@ fn record_finished(cron: &Cached, jobs: &[JobRef<'_>], running: &[JobRef<'_>], s
     }
 }
 
+/// Restarts the schedule from now if a clock that was ahead has left times that would stop it until then.
+fn forget_future_times(cx: &Context<'_>, cron: &Cached, object: &mut Object, step: &mut Step) {
+    let is_in_future = |time: &Timestamp| wrong_clock::is_in_future(*time, cx.now.wall);
+
+    if CronJob::of(object).status().last_successful_time().timestamp().as_ref().is_some_and(is_in_future) {
+        CronJob::edit(object).status().last_successful_time().remove();
+    }
+
+    let Some(last) = last_run(cx, object).filter(is_in_future) else { return };
+    CronJob::edit(object).status().last_schedule_time().remove();
+    object.set_annotation(cron::SINCE, &cx.time());
+
+    let message = format!(
+        "The schedule had advanced to {}, so a clock is or was wrong: continuing from now",
+        rfc3339(last)
+    );
+    step.warn((cron.kind, &cron.object), "ClockSkew", message);
+}
+
 /// Updates the time of the last success, which may be that of a manually created Job.
-fn update_last_success(jobs: &[JobRef<'_>], object: &mut Object) {
+fn update_last_success(cx: &Context<'_>, jobs: &[JobRef<'_>], object: &mut Object) {
     let completed = jobs.iter().filter(|(_, job)| conditions::is_true(&job.object, "Complete"));
     let last = completed
-        .map(|(_, job)| Job::of(&job.object).status().completion_time().as_str())
+        .map(|(_, job)| Job::of(&job.object).status().completion_time())
+        .filter(|time| !time.timestamp().is_some_and(|time| wrong_clock::is_in_future(time, cx.now.wall)))
+        .map(|time| time.as_str())
         .max()
         .unwrap_or("");
     if last > CronJob::of(object).status().last_successful_time().as_str() {
@@ -108,7 +130,11 @@ fn prune_history(cx: &Context<'_>, cron: &Cached, jobs: &[JobRef<'_>], step: &mu
         let Some(limit) = limit else { continue };
         let mut finished: Vec<&JobRef<'_>> =
             jobs.iter().filter(|(_, job)| conditions::is_true(&job.object, condition)).collect();
-        finished.sort_by_key(|(key, job)| (Job::of(&job.object).status().start_time().as_str(), *key));
+        finished.sort_by_key(|(key, job)| {
+            // A Job from the future would otherwise count as the newest, and displace every later one.
+            let started = Job::of(&job.object).status().start_time().timestamp();
+            (started.filter(|time| !wrong_clock::is_in_future(*time, cx.now.wall)), *key)
+        });
         let surplus = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         for job in finished.into_iter().take(surplus).filter(|(_, job)| !job.object.is_deleting()) {
             remove(cx, cron, *job, step);
@@ -141,7 +167,7 @@ fn start(
         "" => TimeZone::UTC,
         name => cron::zone(name)?,
     };
-    let last = last_run(&cron.object)?;
+    let last = last_run(cx, object)?;
     let due = schedule.last(last, cx.now.wall, &zone);
     if let Some(next) = schedule.next(due.unwrap_or(last).max(cx.now.wall), &zone) {
         step.wake_at(next);
@@ -172,10 +198,15 @@ fn start(
 }
 
 /// Runs up to this time have been handled, or predate the current schedule.
-fn last_run(cron: &Object) -> Option<Timestamp> {
+fn last_run(cx: &Context<'_>, cron: &Object) -> Option<Timestamp> {
     let since = cron.annotation(cron::SINCE).and_then(|text| text.parse().ok());
     let scheduled = CronJob::of(cron).status().last_schedule_time().timestamp();
-    scheduled.max(cron.meta().creation_timestamp().timestamp()).max(since)
+
+    // The creation time cannot be rewritten, so the annotation replaces a wrong one.
+    let created = cron.meta().creation_timestamp().timestamp();
+    let created = created.filter(|time| since.is_none() || !wrong_clock::is_in_future(*time, cx.now.wall));
+
+    scheduled.or(created).max(since)
 }
 
 fn is_within_deadline(cx: &Context<'_>, cron: &Cached, due: Timestamp) -> bool {

@@ -56,6 +56,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod volumes;
+mod wrong_clock;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

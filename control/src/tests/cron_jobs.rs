@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::fixture::{Fixture, kind};
+use super::fixture::{DAYS_TO_1970, Fixture, kind};
 
 const HOUR: u64 = 3_600;
 
@@ -161,7 +161,7 @@ fn a_run_past_its_starting_deadline_is_skipped() {
 fn a_forward_clock_jump_starts_the_due_run() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"schedule": "@daily"}));
-    fixture.wall_offset_ms += 20 * HOUR * 1000;
+    fixture.wall_offset_ms += 20 * HOUR as i64 * 1000;
     fixture.advance(60);
     assert_eq!(status(&fixture).1, "16T00:00");
 }
@@ -225,4 +225,41 @@ fn deleting_a_cron_job_deletes_its_jobs() {
     fixture.delete("CronJob", "c", None);
     fixture.converge();
     assert!(jobs(&fixture).is_empty() && fixture.list("Pod").is_empty());
+}
+
+#[test]
+fn the_schedule_resumes_after_a_clock_that_was_ahead_is_corrected() {
+    for (is_created_ahead, hours_ahead) in [(false, 1), (true, 1), (true, 0)] {
+        let mut fixture = Fixture::new(&["a"]);
+        fixture.offset_clock(if is_created_ahead { 400 } else { 0 });
+        cron(&mut fixture, json!({"successfulJobsHistoryLimit": 1}));
+        fixture.offset_clock(400);
+        fixture.advance(hours_ahead * HOUR);
+        finish_all(&mut fixture, "Succeeded");
+
+        fixture.offset_clock(0);
+        fixture.settle();
+        assert_eq!(status(&fixture), (0, String::new(), String::new()));
+
+        fixture.advance((2 - hours_ahead) * HOUR);
+        finish_all(&mut fixture, "Succeeded");
+        assert_eq!(jobs(&fixture), ["c-30000090"]);
+        assert_eq!(status(&fixture), (0, "15T09:30".into(), "15T10:00".into()));
+        assert_eq!((fixture.event_count("ClockSkew"), fixture.settle()), (1, 0));
+    }
+}
+
+#[test]
+fn a_leader_in_1970_or_slightly_behind_rewrites_nothing_and_repeats_no_run() {
+    for offset_ms in [DAYS_TO_1970 * 86_400_000, -45 * 60_000] {
+        let mut fixture = Fixture::new(&["a"]);
+        cron(&mut fixture, json!({}));
+        fixture.advance(HOUR / 2);
+        finish_all(&mut fixture, "Succeeded");
+        let before = fixture.get("CronJob", "c");
+
+        fixture.wall_offset_ms = offset_ms;
+        fixture.advance(HOUR);
+        assert_eq!((fixture.get("CronJob", "c"), jobs(&fixture).len()), (before, 1));
+    }
 }

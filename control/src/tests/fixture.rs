@@ -19,6 +19,8 @@ use crate::{Batch, BatchResult, Control, Now};
 
 const SESSION: SessionId = SessionId(7);
 const START_SECONDS: i64 = 1_800_000_000;
+/// The clock offset that leads to January 1970.
+pub const DAYS_TO_1970: i64 = -START_SECONDS / 86_400;
 pub const CA_CERTIFICATE: &str = "certificate";
 
 pub struct Fixture {
@@ -28,8 +30,8 @@ pub struct Fixture {
     pub control: Control,
     seen: Revision,
     pub millis: u64,
-    /// Milliseconds by which the wall clock has been set forward.
-    pub wall_offset_ms: u64,
+    /// Milliseconds by which the wall clock has been set forward, or back if negative.
+    pub wall_offset_ms: i64,
     pub eviction_paused: bool,
     pub events: Vec<(String, String)>,
 }
@@ -92,8 +94,13 @@ impl Fixture {
     }
 
     pub fn now(&self) -> Now {
-        let wall = START_SECONDS * 1000 + (self.millis + self.wall_offset_ms) as i64;
+        let wall = START_SECONDS * 1000 + self.millis as i64 + self.wall_offset_ms;
         Now { millis: self.millis, wall: Timestamp::from_millisecond(wall).unwrap() }
+    }
+
+    /// Makes the leader's clock wrong by this many days, or corrects it with zero.
+    pub fn offset_clock(&mut self, days: i64) {
+        self.wall_offset_ms = days * 86_400_000;
     }
 
     pub fn view(&self) -> View {

@@ -71,6 +71,8 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
         return;
     }
     let last = old.and_then(|old| old.object.annotation(LAST_CHANGE)?.parse::<Timestamp>().ok());
+    // A time in the future comes from a wrong clock, and must not delay the update until then.
+    let last = last.filter(|last| *last <= cx.now.wall);
     let due =
         last.and_then(|last| last.checked_add(MIN_UPDATE_INTERVAL).ok()).filter(|due| *due > cx.now.wall);
     if let Some(due) = due {

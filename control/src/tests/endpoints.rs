@@ -235,3 +235,21 @@ fn endpoints_of_a_service_without_a_selector_are_mirrored_to_a_slice() {
     fixture.settle();
     assert!(fixture.list("EndpointSlice").is_empty() && fixture.settle() == 0);
 }
+
+#[test]
+fn legacy_endpoints_are_updated_after_a_clock_that_was_ahead_is_corrected() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.offset_clock(400);
+    service(&mut fixture, json!({"port": 80}));
+    fixture.deployment("web", 2);
+    fixture.converge();
+    fixture.advance(1);
+
+    fixture.offset_clock(0);
+    fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(4)));
+    fixture.converge();
+    fixture.advance(1);
+
+    let legacy = fixture.get("Endpoints", "web").unwrap();
+    assert_eq!((endpoints(&fixture), legacy.list("/subsets/0/addresses").len()), (4, 4));
+}

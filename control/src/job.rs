@@ -22,12 +22,14 @@ use super::replica_set::{
     set_replica_failure, template_rejection, unscheduled_allowance, unscheduled_limit_message,
 };
 use super::step::{Context, Step};
-use super::{admission, garbage, removal, template};
+use super::{admission, garbage, removal, template, wrong_clock};
 use counts::Pods;
 
 /// Seconds to wait after the first failure. The delay doubles with each further one.
 const INITIAL_BACKOFF_SECONDS: i64 = 10;
 const MAX_BACKOFF_SECONDS: i64 = 360;
+/// How far the leader's clock may be behind that of the node that created a Job.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 
 /// Reconciles a Job's pods and status with its spec.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
@@ -85,9 +87,18 @@ fn awaits_termination(job: &Object) -> bool {
 fn update_start_time(cx: &Context<'_>, job: &mut Object) {
     if is_suspended(job) {
         Job::edit(job).status().start_time().remove();
-    } else if !Job::of(job).status().start_time().exists() {
+    } else if !Job::of(job).status().start_time().exists() || has_wrong_start_time(job, cx.now.wall) {
         Job::edit(job).status().start_time().set(&cx.time());
     }
+}
+
+/// A deadline that counts from a wrong start would end the Job at once, or never.
+fn has_wrong_start_time(job: &Object, now: Timestamp) -> bool {
+    let Some(started) = Job::of(job).status().start_time().timestamp() else { return false };
+    let created = job.meta().creation_timestamp().timestamp().filter(|created| *created <= now);
+    let precedes_creation = created.is_some_and(|created| created.duration_since(started) > MAX_CLOCK_SKEW);
+
+    precedes_creation || wrong_clock::is_implausible(started, now)
 }
 
 fn is_suspended(job: &Object) -> bool {
@@ -195,8 +206,7 @@ fn is_index_backoff_over(cx: &Context<'_>, pods: &Pods<'_>, index: i64, step: &m
 
 /// Whether the backoff after this many failures has elapsed. Otherwise sets a timer for its end.
 fn is_backoff_over(cx: &Context<'_>, last: Option<Timestamp>, failures: u32, step: &mut Step) -> bool {
-    let due = last.and_then(|last| last.checked_add(backoff(failures)).ok());
-    match due.filter(|at| *at > cx.now.wall) {
+    match last.and_then(|last| wrong_clock::pending_until(last, backoff(failures), cx.now.wall)) {
         Some(at) => step.wake_at(at),
         None => return true,
     }

@@ -14,3 +14,16 @@ const LONGEST_WAIT: SignedDuration = SignedDuration::from_hours(1);
 pub fn is_in_future(stored: Timestamp, now: Timestamp) -> bool {
     now >= EARLIEST_PLAUSIBLE && stored.duration_since(now) > LONGEST_WAIT
 }
+
+/// Whether a past event has a time far in the future, or one from before a clock was set.
+pub fn is_implausible(stored: Timestamp, now: Timestamp) -> bool {
+    is_in_future(stored, now) || (stored < EARLIEST_PLAUSIBLE && now >= EARLIEST_PLAUSIBLE)
+}
+
+/// The end of a delay that began at a stored time, unless it is over. One that began far in the future is over.
+pub fn pending_until(began: Timestamp, delay: SignedDuration, now: Timestamp) -> Option<Timestamp> {
+    if is_in_future(began, now) {
+        return None;
+    }
+    began.checked_add(delay).ok().filter(|end| *end > now)
+}

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::fixture::Fixture;
+use super::fixture::{DAYS_TO_1970, Fixture};
 
 fn job(fixture: &mut Fixture, extra: Value) {
     let template = json!({"metadata": {"labels": {"job-name": "j"}}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x:1"}]}});
@@ -189,4 +189,36 @@ fn watchers_see_the_result_of_a_job_that_is_deleted_at_once() {
             "{phase}"
         );
     }
+}
+
+#[test]
+fn the_deadline_counts_from_the_correction_of_a_wrong_clock() {
+    // The offsets of the node that creates the Job, and of the leader that starts it.
+    for (creator, leader) in [(0, DAYS_TO_1970), (DAYS_TO_1970, DAYS_TO_1970), (0, -400), (400, 400)] {
+        let mut fixture = Fixture::new(&["a"]);
+        fixture.offset_clock(creator);
+        job(&mut fixture, json!({"activeDeadlineSeconds": 3600, "suspend": true}));
+        fixture.offset_clock(leader);
+        fixture.change("Job", "j", |job| job.set(&["spec", "suspend"], json!(false)));
+        fixture.converge();
+
+        fixture.offset_clock(0);
+        fixture.advance(3599);
+        assert_eq!(fixture.active().len(), 1, "{creator}, {leader}");
+        fixture.advance(2);
+        assert_eq!(condition(&fixture).1, "DeadlineExceeded", "{creator}, {leader}");
+    }
+}
+
+#[test]
+fn a_failure_in_the_future_does_not_delay_the_next_pod() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.offset_clock(400);
+    job(&mut fixture, json!({}));
+    finish_all(&mut fixture, "Failed");
+    assert!(fixture.active().is_empty());
+
+    fixture.offset_clock(0);
+    fixture.converge();
+    assert_eq!(fixture.active().len(), 1);
 }

@@ -19,7 +19,7 @@ use super::replica_set::{MIN_READY_SECONDS, set_replica_failure, template_reject
 use super::revisions::{self, History};
 use super::scheduler::{NodeInfo, pinned_node};
 use super::step::{Context, Step};
-use super::{garbage, nodes, queue, removal, template};
+use super::{garbage, nodes, queue, removal, template, wrong_clock};
 use rolling::{Action, Bounds, NodeState};
 
 /// A terminated pod is replaced no earlier than this long after its creation.
@@ -171,9 +171,11 @@ impl<'a> Reconciler<'a> {
 
     fn replace_terminated(&self, target: &NodePods<'_>, pod: &PodRef<'_>, step: &mut Step) {
         let created = pod.1.object.meta().creation_timestamp().timestamp();
-        match created.and_then(|created| created.checked_add(FAILED_POD_BACKOFF).ok()) {
-            Some(due) if due > self.cx.now.wall => step.wake_at(due),
-            _ => {
+        match created
+            .and_then(|created| wrong_clock::pending_until(created, FAILED_POD_BACKOFF, self.cx.now.wall))
+        {
+            Some(due) => step.wake_at(due),
+            None => {
                 let name = pod.1.object.name();
                 let text = format!("Found failed daemon pod {name} on node {}: recreating it", target.name);
                 step.warn((self.set.kind, &self.set.object), "FailedDaemonPod", text);
@@ -272,7 +274,7 @@ impl<'a> Reconciler<'a> {
 
     fn available_from(&self, pod: &PodRef<'_>) -> Option<Timestamp> {
         let seconds = self.min_ready_seconds(pod);
-        pod.2.available_from(seconds).filter(|_| self.is_ready(pod))
+        pod.2.available_from(seconds, self.cx.now.wall).filter(|_| self.is_ready(pod))
     }
 
     fn is_available(&self, pod: &PodRef<'_>) -> bool {

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::key::{ObjectKey, Uid};
 use super::volumes::directory::claim_name;
+use super::wrong_clock;
 
 /// The requests assumed for a container without any. As in Kubernetes, they affect scoring but not filtering.
 const DEFAULT_CPU_MILLIS: i64 = 100;
@@ -150,8 +151,11 @@ impl PodInfo {
     }
 
     /// When it counts as available, if it stays ready.
-    pub fn available_from(&self, min_ready_seconds: i64) -> Option<Timestamp> {
+    pub fn available_from(&self, min_ready_seconds: i64, now: Timestamp) -> Option<Timestamp> {
         let since = self.ready_since.filter(|_| !self.is_terminated())?;
+        if wrong_clock::is_in_future(since, now) {
+            return Some(now);
+        }
         since.checked_add(SignedDuration::from_secs(min_ready_seconds)).ok()
     }
 }

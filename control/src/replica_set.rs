@@ -56,7 +56,7 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCou
         return counts;
     }
     for (_, _, pod) in cx.cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod)) {
-        match pod.available_from(min_ready_seconds) {
+        match pod.available_from(min_ready_seconds, cx.now.wall) {
             Some(at) if at > cx.now.wall => counts.next = Some(counts.next.map_or(at, |next| next.min(at))),
             _ => counts.available += 1,
         }
@@ -65,7 +65,8 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCou
 }
 
 fn is_available(cx: &Context<'_>, pod: &PodInfo, min_ready_seconds: i64) -> bool {
-    min_ready_seconds == 0 || pod.available_from(min_ready_seconds).is_some_and(|at| at <= cx.now.wall)
+    min_ready_seconds == 0
+        || pod.available_from(min_ready_seconds, cx.now.wall).is_some_and(|at| at <= cx.now.wall)
 }
 
 /// How many more unscheduled pods this owner may have.

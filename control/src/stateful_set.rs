@@ -194,7 +194,7 @@ impl<'a> Reconciler<'a> {
 
     fn state(&self, (_, cached, pod): &PodRef<'_>, step: &mut Step) -> State {
         let seconds = self.min_ready_seconds(cached);
-        match pod.available_from(seconds) {
+        match pod.available_from(seconds, self.cx.now.wall) {
             _ if pod.deleting => State::Terminating,
             _ if pod.is_terminated() => State::Terminated,
             _ if nodes::is_lost(self.cx.cache, &pod.node) => State::Terminating,

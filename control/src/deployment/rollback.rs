@@ -15,6 +15,7 @@ use crate::cache::PodRef;
 use crate::conditions::{self, Condition};
 use crate::pod::container_statuses;
 use crate::step::Step;
+use crate::wrong_clock;
 
 /// The annotation that marks the last good ReplicaSet.
 pub const TARGET: &str = "skein.dev/rollback-target";
@@ -86,7 +87,14 @@ fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
 /// When the observation of a completed rollout ends.
 fn observed_until(rollout: &Rollout<'_>) -> Option<Timestamp> {
     let progressing = conditions::get(&rollout.object, "Progressing")?;
-    (progressing.reason() == status::COMPLETE).then(|| status::after_update(rollout, OBSERVED_SECONDS))?
+    if progressing.reason() != status::COMPLETE {
+        return None;
+    }
+
+    let until = status::after_update(rollout, OBSERVED_SECONDS)?;
+    let now = rollout.cx.now.wall;
+    // Otherwise any crash until that date would roll the Deployment back.
+    Some(if wrong_clock::is_in_future(until, now) { now } else { until })
 }
 
 fn state<'a>(rollout: &'a Rollout<'_>) -> Option<ConditionStatus<'a>> {
@@ -118,9 +126,9 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
     };
     let (reason, message) = (pending.reason().to_string(), pending.message().to_string());
     let since = pending.last_transition_time().timestamp().unwrap_or_default();
-    match since.checked_add(SignedDuration::from_secs(NOTICE_SECONDS)) {
-        Ok(due) if due > rollout.cx.now.wall => step.wake_at(due),
-        _ => {
+    match wrong_clock::pending_until(since, SignedDuration::from_secs(NOTICE_SECONDS), rollout.cx.now.wall) {
+        Some(due) => step.wake_at(due),
+        None => {
             status::set(
                 rollout,
                 &Condition { name: ROLLED_BACK, status: True, reason: &reason, message: &message },

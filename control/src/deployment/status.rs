@@ -9,6 +9,7 @@ use super::{Rollout, rollback};
 use crate::conditions::REPLICA_FAILURE;
 use crate::conditions::{self, Condition};
 use crate::step::Step;
+use crate::wrong_clock;
 
 /// Reasons of the `Progressing` condition.
 pub const COMPLETE: &str = "NewReplicaSetAvailable";
@@ -93,7 +94,7 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
         () if rollout.spec().paused() => (Unknown, PAUSED, "Deployment is paused".to_string()),
         () if is_complete(rollout, counts) => condition(True, COMPLETE, "has successfully progressed"),
         () if was_complete(rollout, counts) => return,
-        () if has_progressed(rollout, counts) => {
+        () if has_progressed(rollout, counts) || has_wrong_update_time(rollout) => {
             // The progress deadline counts from this time, which is written together with the new counts.
             set_update_time(rollout, "Progressing");
             condition(True, "ReplicaSetUpdated", "is progressing")
@@ -130,6 +131,11 @@ fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {
         || counts.total - counts.updated < old.replicas() - old.updated_replicas()
         || counts.ready > old.ready_replicas()
         || counts.available > old.available_replicas()
+}
+
+/// A deadline that counts from a wrong time would fail the rollout at once, or never.
+fn has_wrong_update_time(rollout: &Rollout<'_>) -> bool {
+    after_update(rollout, 0).is_some_and(|updated| wrong_clock::is_implausible(updated, rollout.cx.now.wall))
 }
 
 fn set_update_time(rollout: &mut Rollout<'_>, name: &str) {

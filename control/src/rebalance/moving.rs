@@ -114,7 +114,7 @@ impl<'a> Move<'a> {
             self.release(step);
             return Progress::Released;
         };
-        let available_from = info.available_from(eligibility::min_ready_seconds(set));
+        let available_from = info.available_from(eligibility::min_ready_seconds(set), cx.now.wall);
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
         let budgets = || eligibility::budgets(cx, self.old.1);
         let failure = self.failure(cx, owner);

@@ -192,3 +192,17 @@ fn a_failed_pod_is_recreated_after_a_backoff() {
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), fixture.event_count("FailedDaemonPod")), ("a:1", 1));
 }
+
+#[test]
+fn a_failed_pod_that_was_created_in_the_future_is_recreated() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.offset_clock(400);
+    fixture.create("DaemonSet", set(json!({})));
+    fixture.converge();
+
+    fixture.offset_clock(0);
+    let failed = fixture.active().remove(0);
+    fixture.set_pod(&failed, "Failed", false);
+    fixture.converge();
+    assert_eq!(pods(&fixture), "a:1");
+}

@@ -160,3 +160,30 @@ fn a_revision_that_is_replaced_after_its_first_crash_is_no_target() {
     fixture.advance(40);
     assert_eq!(image(&fixture), "nginx:1");
 }
+
+#[test]
+fn a_rollout_that_completed_in_the_future_is_no_longer_observed() {
+    let mut fixture = running("RollingUpdate");
+    fixture.offset_clock(400);
+    deploy(&mut fixture, "good", true);
+    fixture.converge();
+
+    fixture.offset_clock(0);
+    fixture.advance(200);
+    crash(&mut fixture, "good", 5);
+    fixture.advance(5);
+    assert_eq!(image(&fixture), "good");
+}
+
+#[test]
+fn a_rollback_that_was_announced_in_the_future_is_carried_out() {
+    let mut fixture = running("RollingUpdate");
+    fixture.offset_clock(400);
+    deploy(&mut fixture, "bad", true);
+    crash(&mut fixture, "bad", 5);
+    assert_eq!(image(&fixture), "bad");
+
+    fixture.offset_clock(0);
+    fixture.advance(5);
+    assert_eq!(image(&fixture), "nginx:1");
+}

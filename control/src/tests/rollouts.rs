@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::fixture::{Fixture, deployment};
+use super::fixture::{DAYS_TO_1970, Fixture, deployment};
 use crate::step::Random;
 
 fn set_image(fixture: &mut Fixture, image: &str) {
@@ -361,7 +361,9 @@ fn available(fixture: &Fixture) -> Vec<String> {
         let set = sets.iter().find(|set| pod.controller_uid() == Some(set.uid())).unwrap();
         let seconds =
             if set.text(IMAGE) == web.text(IMAGE) { &web } else { set }.int("/spec/minReadySeconds");
-        crate::pod::PodInfo::read(pod).available_from(seconds).is_some_and(|at| at <= fixture.now().wall)
+        crate::pod::PodInfo::read(pod)
+            .available_from(seconds, fixture.now().wall)
+            .is_some_and(|at| at <= fixture.now().wall)
     };
     fixture.active().into_iter().filter(is_available).map(|pod| pod.name().to_string()).collect()
 }
@@ -420,4 +422,38 @@ fn no_sequence_of_edits_violates_max_unavailable() {
             "seed {seed}: the rollout finishes"
         );
     }
+}
+
+#[test]
+fn the_progress_deadline_counts_from_the_correction_of_a_wrong_clock() {
+    for days in [DAYS_TO_1970, 400] {
+        let mut fixture = Fixture::new(&["a"]);
+        fixture.offset_clock(days);
+        fixture.deployment("web", 2);
+        fixture.settle();
+        let reason = |fixture: &Fixture| {
+            let web = fixture.get("Deployment", "web").unwrap();
+            crate::conditions::get(&web, "Progressing").unwrap().reason().to_string()
+        };
+
+        fixture.offset_clock(0);
+        fixture.advance(590);
+        assert_eq!(reason(&fixture), "ReplicaSetUpdated", "{days}");
+        fixture.advance(20);
+        assert_eq!(reason(&fixture), "ProgressDeadlineExceeded", "{days}");
+    }
+}
+
+#[test]
+fn a_pod_that_became_ready_in_the_future_is_available() {
+    let mut fixture = Fixture::new(&["a"]);
+    let mut body = deployment("web", 1);
+    body["spec"]["minReadySeconds"] = json!(10);
+    fixture.offset_clock(400);
+    fixture.create("Deployment", body);
+    fixture.converge();
+
+    fixture.offset_clock(0);
+    fixture.advance(11);
+    assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/availableReplicas"), 1);
 }

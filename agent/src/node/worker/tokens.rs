@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::fields::{has_ended, non_empty};
-use crate::access::tokens::claims::{ISSUER, Reference};
+use crate::access::tokens::claims::{Claims, ISSUER, Reference};
 use crate::access::tokens::issue::{self, BoundKind, TokenSpec};
 use crate::clock;
 use crate::events::Report;
@@ -33,6 +33,8 @@ const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(60);
 /// The age at which even a long-lived token is refreshed.
 const MAX_AGE_S: i64 = 86_400;
+/// How far the clock of the voter that signs a token may be ahead.
+const MAX_CLOCK_SKEW_S: i64 = 60;
 
 /// What distinguishes the tokens of one pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -61,7 +63,18 @@ impl Held {
     /// A token is refreshed after 80 % of its lifetime, or when its account is recreated or the clock is set back.
     fn is_fresh(&self, account_uid: &str, now_s: i64) -> bool {
         let max_age_s = (self.wanted.lifetime_s / 5 * 4).min(MAX_AGE_S);
-        self.account_uid == account_uid && (0..max_age_s).contains(&(now_s - self.issued_s))
+        self.account_uid == account_uid
+            && (0..max_age_s).contains(&(now_s - self.issued_s))
+            && self.has_fresh_claims(now_s)
+    }
+
+    /// The claims are by the clock of the voter that signed them, which may have been wrong.
+    fn has_fresh_claims(&self, now_s: i64) -> bool {
+        let Some(Claims::Bound(claims)) = Claims::unverified(&self.token) else { return true };
+        let expires_s = claims.subject.warnafter.unwrap_or(claims.exp);
+        let refresh_s = expires_s - self.wanted.lifetime_s / 5;
+
+        (claims.nbf - MAX_CLOCK_SKEW_S..refresh_s).contains(&now_s)
     }
 }
 
@@ -229,9 +242,12 @@ async fn refresh(
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
     use serde_json::json;
 
     use super::*;
+    use crate::keyring::token_key::ALGORITHM;
 
     #[test]
     fn a_token_is_refreshed_before_it_expires() {
@@ -243,6 +259,35 @@ mod tests {
         assert!(is_fresh(600, "a", 479) && !is_fresh(600, "a", 480) && !is_fresh(600, "a", -1));
         assert!(!is_fresh(600, "b", 1) && !is_fresh(1 << 32, "a", MAX_AGE_S));
         assert!(480 + MAX_DELAY.as_secs() < 600, "the shortest token is checked in time");
+    }
+
+    #[test]
+    fn a_token_that_was_signed_by_a_wrong_clock_is_refreshed() {
+        const NOW_S: i64 = 1_800_000_000;
+        let is_fresh = |signed_s: i64, lifetime_s: i64, warn_after_s: Option<i64>| {
+            let subject =
+                json!({"namespace": "a", "serviceaccount": {"name": "b"}, "warnafter": warn_after_s});
+            let claims = json!({
+                "aud": [], "iss": ISSUER, "jti": "", "sub": "", "kubernetes.io": subject,
+                "iat": signed_s, "nbf": signed_s, "exp": signed_s + lifetime_s,
+            });
+            let parts =
+                [json!({"alg": ALGORITHM}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+
+            let wanted = Wanted { audience: String::new(), lifetime_s: 3600 };
+            Held { wanted, token: parts.join("."), account_uid: "a".into(), issued_s: NOW_S }
+                .is_fresh("a", NOW_S)
+        };
+
+        assert!(
+            is_fresh(NOW_S, 3600, None)
+                && is_fresh(NOW_S + 30, 3600, None)
+                && is_fresh(NOW_S - 2879, 3600, None)
+        );
+        assert!(!is_fresh(0, 3600, None), "signed in 1970");
+        assert!(!is_fresh(NOW_S - 2880, 3600, None), "about to expire");
+        assert!(!is_fresh(NOW_S + 86_400, 3600, None), "not valid yet");
+        assert!(!is_fresh(NOW_S - 86_400, 365 * 86_400, Some(NOW_S - 82_800)), "past its requested lifetime");
     }
 
     #[test]

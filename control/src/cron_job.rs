@@ -35,7 +35,9 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         .copied()
         .collect();
     record_finished(cron, &jobs, &running, &mut step);
-    forget_future_times(cx, cron, &mut object, &mut step);
+    if cx.is_clock_trusted {
+        forget_future_times(cx, cron, &mut object, &mut step);
+    }
     update_last_success(cx, &jobs, &mut object);
     let run = if cron.object.is_deleting() || garbage::is_collectable(cx, &cron.object) {
         None

@@ -2,10 +2,11 @@
 
 use api::typed::{Event, Time};
 use api::{Object, keys};
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use raft_store::{Entry, View};
 
 use super::step::{Context, Step};
+use super::wrong_clock;
 
 const RETENTION: SignedDuration = SignedDuration::from_hours(1);
 const INTERVAL: SignedDuration = SignedDuration::from_mins(1);
@@ -16,14 +17,14 @@ pub fn reconcile(cx: &Context<'_>, view: &View) -> Step {
     let mut step = Step::default();
     let prefix = keys::prefix(Event::KIND, None);
     let entries = view.prefix(prefix.as_bytes(), None);
-    let expired = entries.filter(|entry| is_expired(entry, cx.now.wall)).take(MAX_DELETIONS);
+    let expired = entries.filter(|entry| is_expired(cx, entry)).take(MAX_DELETIONS);
     step.raw_deletes.extend(expired.filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok()));
     let delay = if step.raw_deletes.len() == MAX_DELETIONS { SignedDuration::from_secs(1) } else { INTERVAL };
     step.wake = cx.now.wall.checked_add(delay).ok();
     step
 }
 
-fn is_expired(entry: &Entry, now: Timestamp) -> bool {
+fn is_expired(cx: &Context<'_>, entry: &Entry) -> bool {
     let Ok(event) = Object::from_slice(entry.value()) else { return false };
     let event = Event::of(&event);
     let times = [
@@ -33,5 +34,8 @@ fn is_expired(entry: &Entry, now: Timestamp) -> bool {
         event.metadata().creation_timestamp(),
     ];
     let seen = times.into_iter().find_map(Time::timestamp);
-    seen.and_then(|seen| seen.checked_add(RETENTION).ok()).is_some_and(|end| end < now)
+    let Some(seen) = seen else { return false };
+
+    let is_from_wrong_clock = cx.is_clock_trusted && wrong_clock::is_in_future(seen, cx.now.wall);
+    is_from_wrong_clock || seen.checked_add(RETENTION).is_ok_and(|end| end < cx.now.wall)
 }

@@ -87,13 +87,18 @@ fn awaits_termination(job: &Object) -> bool {
 fn update_start_time(cx: &Context<'_>, job: &mut Object) {
     if is_suspended(job) {
         Job::edit(job).status().start_time().remove();
-    } else if !Job::of(job).status().start_time().exists() || has_wrong_start_time(job, cx.now.wall) {
+    } else if !Job::of(job).status().start_time().exists() || has_wrong_start_time(cx, job) {
         Job::edit(job).status().start_time().set(&cx.time());
     }
 }
 
 /// A deadline that counts from a wrong start would end the Job at once, or never.
-fn has_wrong_start_time(job: &Object, now: Timestamp) -> bool {
+fn has_wrong_start_time(cx: &Context<'_>, job: &Object) -> bool {
+    if !cx.is_clock_trusted {
+        return false;
+    }
+
+    let now = cx.now.wall;
     let Some(started) = Job::of(job).status().start_time().timestamp() else { return false };
     let created = job.meta().creation_timestamp().timestamp().filter(|created| *created <= now);
     let precedes_creation = created.is_some_and(|created| created.duration_since(started) > MAX_CLOCK_SKEW);

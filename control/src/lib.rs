@@ -56,7 +56,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod volumes;
-mod wrong_clock;
+pub mod wrong_clock;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +102,7 @@ pub struct Control {
     pending_writes: InFlight,
     random: Random,
     eviction_paused: bool,
+    is_clock_trusted: bool,
     /// The certificate of the cluster's CA.
     ca_certificate: String,
     network: ClusterNetwork,
@@ -136,6 +137,7 @@ impl Control {
             pending_writes: InFlight::default(),
             random: Random::new(seed),
             eviction_paused: false,
+            is_clock_trusted: true,
             ca_certificate: ca_certificate.into(),
             network,
             version: view.version(),
@@ -226,6 +228,14 @@ impl Control {
         batches
     }
 
+    /// Stored times that seem wrong are rewritten only while the leader's clock is trusted.
+    pub fn set_clock_trusted(&mut self, is_trusted: bool) {
+        let was_trusted = std::mem::replace(&mut self.is_clock_trusted, is_trusted);
+        if is_trusted && !was_trusted {
+            self.queue_all();
+        }
+    }
+
     /// Records the result of a batch for the next `plan`.
     pub fn record_result(&mut self, id: u64, result: BatchResult) {
         self.pending_writes.record_result(id, result);
@@ -253,6 +263,7 @@ impl Control {
             cache,
             now,
             eviction_paused: *eviction_paused,
+            is_clock_trusted: self.is_clock_trusted,
             random,
             ca_certificate,
             network: self.network,

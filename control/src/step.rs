@@ -69,6 +69,8 @@ pub struct Context<'a> {
     pub now: Now,
     /// Too many nodes failed at once, so their pods are not replaced.
     pub eviction_paused: bool,
+    /// Whether a stored time that contradicts `now` may be rewritten.
+    pub is_clock_trusted: bool,
     pub random: &'a Random,
     /// The certificate of the cluster's CA.
     pub ca_certificate: &'a str,

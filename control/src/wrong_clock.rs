@@ -1,7 +1,7 @@
 //! Recognizes stored times that a wrong clock wrote, so that no controller waits for them or counts from them.
 //!
-//! This cannot tell a time that was written ahead from a leader that is now behind. Use it only where a mistake
-//! costs little: never to delete something, or to end a lease or a toleration.
+//! This cannot tell a time that was written ahead from a leader that is now behind. Rewrite such a time only
+//! while the clock is trusted, and never use this to end a lease, a toleration or a credential.
 
 use jiff::{SignedDuration, Timestamp};
 

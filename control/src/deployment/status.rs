@@ -135,7 +135,8 @@ fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {
 
 /// A deadline that counts from a wrong time would fail the rollout at once, or never.
 fn has_wrong_update_time(rollout: &Rollout<'_>) -> bool {
-    after_update(rollout, 0).is_some_and(|updated| wrong_clock::is_implausible(updated, rollout.cx.now.wall))
+    let is_implausible = |updated| wrong_clock::is_implausible(updated, rollout.cx.now.wall);
+    rollout.cx.is_clock_trusted && after_update(rollout, 0).is_some_and(is_implausible)
 }
 
 fn set_update_time(rollout: &mut Rollout<'_>, name: &str) {

@@ -263,3 +263,21 @@ fn a_leader_in_1970_or_slightly_behind_rewrites_nothing_and_repeats_no_run() {
         assert_eq!((fixture.get("CronJob", "c"), jobs(&fixture).len()), (before, 1));
     }
 }
+
+#[test]
+fn a_leader_that_is_far_behind_rewrites_the_schedule_only_if_its_clock_is_trusted() {
+    let mut fixture = Fixture::new(&["a"]);
+    cron(&mut fixture, json!({}));
+    fixture.advance(HOUR / 2);
+    finish_all(&mut fixture, "Succeeded");
+    let before = fixture.get("CronJob", "c");
+
+    fixture.control.set_clock_trusted(false);
+    fixture.offset_clock(-400);
+    fixture.advance(HOUR);
+    assert_eq!((fixture.get("CronJob", "c"), jobs(&fixture).len()), (before, 1));
+
+    fixture.control.set_clock_trusted(true);
+    fixture.settle();
+    assert_eq!(fixture.event_count("ClockSkew"), 1);
+}

@@ -1,4 +1,4 @@
-//! Embeds the web console and the commit, and links the binary at a fixed address: otherwise every pod's shim would have its own copy of
+//! Embeds the web console, the commit and its date, and links the binary at a fixed address: otherwise every pod's shim would have its own copy of
 //! each relocated page (docs/decisions/0011).
 
 #[path = "build/console.rs"]
@@ -6,9 +6,16 @@ mod console;
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// `git archive` replaces this with the commit (see `.gitattributes`).
 const ARCHIVED: &str = "$Format:%H$";
+/// And this with its Unix time.
+const ARCHIVED_TIME: &str = "$Format:%ct$";
+/// The beginning of 2020, for sources without a date.
+const FALLBACK_TIME: u64 = 1_577_836_800;
+/// A hardware clock that keeps local time is wrong by less than this.
+const TIME_MARGIN: u64 = 86_400;
 
 fn main() -> std::io::Result<()> {
     println!("cargo::rustc-link-arg-bins=-no-pie");
@@ -20,7 +27,19 @@ fn main() -> std::io::Result<()> {
     if let Some(commit) = found.into_iter().find_map(|find| find().filter(is_hash)) {
         println!("cargo::rustc-env=SKEIN_BUILD_COMMIT={commit:.7}");
     }
+    println!("cargo::rustc-env=SKEIN_BUILD_TIME={}", build_time().saturating_sub(TIME_MARGIN));
     console::build()
+}
+
+/// The date of the commit, so that builds are reproducible. A date in the future would make every clock suspect.
+#[expect(clippy::disallowed_methods, reason = "the build machine's clock only limits the commit's date")]
+fn build_time() -> u64 {
+    let is_repository = Path::new("../.git").exists();
+    let logged = if is_repository { git(&["log", "-1", "--format=%ct"]) } else { None };
+    let committed = logged.as_deref().unwrap_or(ARCHIVED_TIME).parse().unwrap_or(FALLBACK_TIME);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+
+    committed.min(now.as_secs())
 }
 
 fn from_git() -> Option<String> {

@@ -125,13 +125,13 @@ fn nonce() -> [u8; 12] {
 }
 
 fn new_id() -> String {
-    format!("{}-{:04x}", clock::wall().strftime("%Y%m%d-%H%M%S"), clock::random_u64() & 0xffff)
+    format!("{}-{:04x}", clock::agreed().strftime("%Y%m%d-%H%M%S"), clock::random_u64() & 0xffff)
 }
 
 /// `None` if backups are not configured.
 pub fn health(view: &View) -> Option<BackupHealth> {
     let settings = Settings::of(view).ok()?;
-    let mut health = settings.health(&History::of(view), clock::wall().as_second());
+    let mut health = settings.health(&History::of(view), clock::agreed().as_second());
     let is_removed =
         |node: &String| crate::identity::roster::in_view(view).iter().all(|member| member.name != *node);
     health.notes.extend(settings.node.filter(is_removed).map(|node| {
@@ -284,7 +284,7 @@ impl Backups {
             }
         };
         if new.not_before == 0 || schedule.every_s != before.every_s {
-            new.not_before = clock::wall().as_second();
+            new.not_before = clock::agreed().as_second();
         }
         let view = self.write(plan.put(SETTINGS, json!(new).to_string())).await?;
         let members = self.cluster.roster.all();

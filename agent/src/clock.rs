@@ -2,10 +2,18 @@
 //!
 //! Synchronous cores must not call this module: their drivers pass the time in.
 
+pub mod comparison;
+
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use nix::time::{ClockId, clock_gettime};
+
+use comparison::{Comparison, Now, Verdict};
+
+/// Kept current by `members::clock_check`.
+static COMPARISON: LazyLock<Mutex<Comparison>> = LazyLock::new(Mutex::default);
 
 /// Milliseconds of CLOCK_BOOTTIME, which counts through suspend and never jumps.
 pub fn millis() -> u64 {
@@ -19,10 +27,30 @@ pub fn monotonic() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-/// Wall-clock time, for timestamps that users see.
+/// This machine's wall time, for its logs and for comparisons with its own processes. See also [`agreed`].
 #[expect(clippy::disallowed_methods, reason = "this is the module that reads the clock")]
 pub fn wall() -> Timestamp {
     Timestamp::try_from(std::time::SystemTime::now()).unwrap_or(Timestamp::UNIX_EPOCH)
+}
+
+/// The wall time for whatever is stored, signed or expired: this node's own, or the voters' while its clock is suspect.
+pub fn agreed() -> Timestamp {
+    let judgement = compare(|comparison, now| comparison.judge(now));
+    if judgement.verdict == Verdict::Trusted {
+        return wall();
+    }
+    Timestamp::from_millisecond(judgement.agreed_ms).unwrap_or_else(|_| wall())
+}
+
+/// Whether this node's wall clock can be trusted at this moment.
+pub fn verdict() -> Verdict {
+    compare(|comparison, now| comparison.judge(now).verdict)
+}
+
+/// Reads or updates what this node knows about the voters' clocks.
+pub fn compare<T>(action: impl FnOnce(&mut Comparison, Now) -> T) -> T {
+    let mut comparison = COMPARISON.lock().unwrap_or_else(PoisonError::into_inner);
+    action(&mut comparison, Now { monotonic_ms: millis(), wall_ms: wall().as_millisecond() })
 }
 
 /// 64 random bits from the kernel, for IDs and seeds.

@@ -6,6 +6,7 @@ use api::network::ClusterNetwork;
 use raft_store::NodeId;
 use tokio::sync::watch;
 
+use crate::clock::comparison::Suspicion;
 use crate::config::{Config, PublishAddresses};
 use crate::identity::Identity;
 use crate::identity::roster::Roster;
@@ -21,6 +22,8 @@ pub struct Cluster {
     pub store: Store,
     /// The nodes that gossip currently suspects.
     pub suspects: watch::Receiver<BTreeSet<NodeId>>,
+    /// Why this node's clock is suspect, if it is.
+    pub clock_suspicion: watch::Sender<Option<Suspicion>>,
 }
 
 impl Cluster {

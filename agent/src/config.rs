@@ -58,6 +58,8 @@ pub struct Config {
     pub compare_states: Duration,
     /// The commit that the binary was built from, if known. Passed in so that a new commit does not rebuild this crate.
     pub commit: Option<&'static str>,
+    /// When the binary was built, at the earliest. A clock that shows an earlier time is wrong.
+    pub built: Option<jiff::Timestamp>,
 }
 
 impl Default for Config {
@@ -86,6 +88,7 @@ impl Default for Config {
             certificate_lifetime: crate::timing::CERTIFICATE_LIFETIME,
             compare_states: crate::timing::COMPARE_STATES,
             commit: None,
+            built: None,
         }
     }
 }

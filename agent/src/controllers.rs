@@ -11,9 +11,11 @@ use raft_store::{Epoch, Revision, View};
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
+use crate::clock::comparison::Verdict;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::events::Report;
+use crate::members::clock_check;
 use crate::objects::Objects;
 use crate::store::TransactError;
 
@@ -21,8 +23,8 @@ use crate::store::TransactError;
 const EVENT_QUEUE_LEN: usize = 1_000;
 /// Maximum number of events in one write.
 const EVENT_BATCH_LEN: usize = 100;
-/// The sleep when no controller has a timer pending.
-const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
+/// The longest sleep, within which a clock that was set is noticed.
+const MAX_SLEEP: Duration = Duration::from_secs(10);
 
 enum BatchOutcome {
     Answered(u64, BatchResult, Vec<EventRecord>),
@@ -54,6 +56,8 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
 
 /// Runs the controllers until leadership is lost or a write has an unknown outcome. The next run reloads everything.
 async fn lead(cluster: &Cluster, objects: &Objects, epoch: Epoch, events: &mpsc::Sender<EventRecord>) {
+    clock_check::prepare_to_lead(cluster).await;
+
     // A write still in flight from an earlier run compares the revisions that this run starts from, so of two
     // conflicting writes one is rejected.
     let Some(view) = cluster.store.linearizable().await else { return };
@@ -85,10 +89,11 @@ impl Driver<'_> {
             self.plan();
             let delay =
                 self.control.next_wake().map(|at| Duration::from_millis(at.saturating_sub(clock::millis())));
+            let delay = delay.map_or(MAX_SLEEP, |delay| delay.min(MAX_SLEEP));
             tokio::select! {
                 changed = self.views.changed() => if changed.is_err() { return },
                 outcome = self.outcomes.recv() => if !self.handle_outcome(outcome).await { return },
-                () = tokio::time::sleep(delay.unwrap_or(IDLE_SLEEP)) => {}
+                () = tokio::time::sleep(delay) => {}
             }
             // Other pending outcomes are handled in the same round.
             while let Ok(outcome) = self.outcomes.try_recv() {
@@ -102,12 +107,13 @@ impl Driver<'_> {
     fn plan(&mut self) {
         let view = self.views.borrow_and_update().clone();
         let eviction_paused = crate::members::eviction_pause::is_on(&view);
-        let now = Now { millis: clock::millis(), wall: clock::wall() };
+        let now = Now { millis: clock::millis(), wall: clock::agreed() };
         match view.changes(self.seen) {
             Ok(changes) => changes.for_each(|change| self.control.observe(change)),
             Err(_) => self.restart(&view),
         }
         self.seen = view.revision().max(self.seen);
+        self.control.set_clock_trusted(clock::verdict() == Verdict::Trusted);
         let batches = self.control.plan(&view, now, eviction_paused);
         let took = clock::millis() - now.millis;
         crate::metrics::METRICS.planning_seconds.observe(took as f64 / 1000.0);

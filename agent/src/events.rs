@@ -90,7 +90,7 @@ impl Report {
 
     fn add(&self, plan: TransactionBuilder, view: &View, source: &str) -> TransactionBuilder {
         let key = keys::object(Event::KIND, &self.namespace, &self.name);
-        let now = duration::rfc3339(clock::wall());
+        let now = duration::rfc3339(clock::agreed());
         let old = view.get(key.as_bytes());
         let (mut event, plan) = match old
             .and_then(|entry| decode_object(entry).ok().map(|event| (event, entry.mod_revision())))

@@ -4,6 +4,7 @@
 
 pub(crate) mod address;
 pub(crate) mod advertised;
+pub(crate) mod clock_check;
 pub(crate) mod duplicate_members;
 pub(crate) mod encryption;
 pub(crate) mod eviction_pause;

@@ -33,9 +33,11 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::clock;
+use crate::clock::comparison::Suspicion;
 use crate::cluster::Cluster;
 use crate::config::PublishAddresses;
 use crate::identity::roster;
+use crate::members::clock_check::CLOCK_SUSPECT;
 use crate::members::join;
 use crate::members::lifecycle::{Lifecycle, Stage};
 use crate::node::fabric::FabricHandle;
@@ -85,6 +87,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
     let mut broken = sources.paths.broken.clone();
+    let mut clock_suspicion = cluster.clock_suspicion.subscribe();
     let own = keys::object(Node::KIND, "", cluster.name());
     let mut changes = cluster.store.subscribe().key(own).key(roster::key(cluster.name()));
     loop {
@@ -111,6 +114,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
             _ = shutdown.changed() => {}
             _ = ingress.changed() => {}
             _ = broken.changed() => {}
+            _ = clock_suspicion.changed() => {}
         }
     }
 }
@@ -135,7 +139,7 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
     let old = decode_object(entry).ok()?.without_resource_version();
     let mut new = with_current_status(sources, &old, problems);
     (new != old).then(|| {
-        api::managed::system::record(Node::KIND, &old, &mut new, crate::clock::wall());
+        api::managed::system::record(Node::KIND, &old, &mut new, crate::clock::agreed());
         TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec())
     })
 }
@@ -147,7 +151,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     let is_shutting_down = *sources.lifecycle.shutdown.borrow() != Stage::Up;
     let is_current = (ready || is_shutting_down) && !tainted;
     let mut new =
-        if is_current { node.clone() } else { health::with_health(node, Health::Healthy, clock::wall()) };
+        if is_current { node.clone() } else { health::with_health(node, Health::Healthy, clock::agreed()) };
     if is_shutting_down {
         set_condition(&mut new, "Ready", "False", "NodeShutdown", "the node is shutting down");
     }
@@ -158,6 +162,7 @@ fn with_current_status(sources: &StatusSources, node: &Object, problems: &Proble
     let port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
     paths_condition(&mut new, &sources.paths.broken.borrow(), port);
     ingress_condition(&mut new, sources.ingress.borrow().as_ref());
+    clock_condition(&mut new, *cluster.clock_suspicion.borrow());
     annotate_published(&mut new, &cluster.publish_addresses(), &sources.fabric.published.borrow());
     let volumes = cluster.config.data.join("volumes");
     new.set_annotation(control::directory::VOLUMES_DIR_ANNOTATION, &volumes.to_string_lossy());
@@ -193,7 +198,7 @@ fn annotate_published(node: &mut Object, setting: &PublishAddresses, addresses: 
 }
 
 fn set_condition(node: &mut Object, name: &str, status: &str, reason: &str, message: &str) {
-    health::set_condition(node, name, status, reason, message, clock::wall());
+    health::set_condition(node, name, status, reason, message, clock::agreed());
 }
 
 /// A node whose store's disk is full cannot persist new entries, which weakens the quorum if it is a voter.
@@ -246,6 +251,20 @@ fn ingress_condition(node: &mut Object, listening: Option<&Listening>) {
     }
 }
 
+fn clock_condition(node: &mut Object, suspicion: Option<Suspicion>) {
+    if let Some(suspicion) = suspicion {
+        set_condition(node, CLOCK_SUSPECT, "True", suspicion.reason(), &suspicion.to_string());
+    } else if has_condition(node, CLOCK_SUSPECT) {
+        set_condition(
+            node,
+            CLOCK_SUSPECT,
+            "False",
+            "ClockAgrees",
+            "its clock agrees with those of the voters",
+        );
+    }
+}
+
 /// The taint follows the condition.
 fn disk_taint(node: &mut Object) {
     let has_pressure = is_true(node, DISK_PRESSURE);
@@ -268,6 +287,12 @@ fn set_taint(node: &mut Object, key: &str, is_set: bool) {
 
 pub fn has_unreachable_peers(node: &Object) -> bool {
     is_true(node, PEERS_UNREACHABLE)
+}
+
+/// Why the node has reported that its clock is suspect.
+pub fn clock_problem(node: &Object) -> Option<String> {
+    let condition = conditions(node).find(|condition| condition.type_() == CLOCK_SUSPECT)?;
+    (condition.status() == ConditionStatus::True).then(|| condition.message().to_string())
 }
 
 pub fn is_blocked(node: &Object) -> bool {

@@ -92,7 +92,7 @@ pub(crate) async fn answer(
 ) -> Answer {
     let path = request.uri().path().trim_end_matches('/').to_string();
     if let "/healthz" | "/livez" | "/readyz" = path.strip_suffix("/ping").unwrap_or(&path) {
-        return readiness::answer(&server.cluster.store, &server.lifecycle, &path).await;
+        return readiness::answer(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;
     }
     let (began, mut entry) = (crate::clock::monotonic(), Entry::begin(&server.audit, &request));
     let mut wanted = discovery::route(&server.objects, &path);

@@ -209,6 +209,8 @@ mod watch;
 mod workloads;
 #[path = "cluster/world.rs"]
 mod world;
+#[path = "cluster/wrong_clocks.rs"]
+mod wrong_clocks;
 
 use std::time::Duration;
 

@@ -80,7 +80,7 @@ pub async fn record(cluster: &Cluster, view: &View) -> bool {
         return true;
     }
     let status =
-        AccessStatus { since: Timestamp::from_second(clock::wall().as_second()).ok(), ..survey(view) };
+        AccessStatus { since: Timestamp::from_second(clock::agreed().as_second()).ok(), ..survey(view) };
     let plan = TransactionBuilder::new().expect_absent(KEY).put(KEY, serde_json::json!(status).to_string());
     if cluster.store.transact(plan.build(), None).await.is_err() {
         return false;

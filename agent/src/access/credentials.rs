@@ -25,6 +25,8 @@ const ID_DIGITS: usize = 16;
 const CONFIRMATION: Duration = Duration::from_secs(1);
 /// The most records that one new credential clears away.
 const PRUNED: usize = 32;
+/// The number of expired records that are kept, because they may only seem expired to a clock that is ahead.
+const KEPT_EXPIRED: usize = 1_000;
 
 pub fn key(id: &str) -> String {
     format!("{PREFIX}{id}")
@@ -49,14 +51,17 @@ impl Record {
         self.user_uid.is_empty() || uid_of(view, &self.info.user).is_some_and(|uid| uid == self.user_uid)
     }
 
-    fn is_live(&self, view: &View, now_s: i64) -> bool {
-        now_s <= self.info.expires && self.has_user(view)
-    }
-
-    /// Stores it, and deletes records that no longer authenticate anyone.
+    /// Stores it, and deletes the records of removed users and those that expired first.
     pub fn store(&self, view: &View) -> TransactionBuilder {
-        let dead = records(view).filter(|other| !other.is_live(view, self.info.created)).take(PRUNED);
-        let plan = dead.fold(TransactionBuilder::new(), |plan, other| plan.delete(&key(&other.info.id)));
+        let (mut expired, orphaned): (Vec<_>, Vec<_>) = records(view).partition(|other| other.has_user(view));
+        expired.retain(|other| other.info.expires < self.info.created);
+        expired.sort_by_key(|other| other.info.expires);
+        expired.truncate(expired.len().saturating_sub(KEPT_EXPIRED));
+
+        let mut plan = TransactionBuilder::new();
+        for other in orphaned.iter().chain(&expired).take(PRUNED) {
+            plan = plan.delete(&key(&other.info.id));
+        }
         plan.put(&key(&self.info.id), serde_json::json!(self).to_string())
     }
 }
@@ -77,7 +82,8 @@ pub fn uid_of(view: &View, name: &str) -> Option<String> {
 
 /// The credentials that authenticate at this time, oldest first.
 pub fn live(view: &View, now_s: i64) -> Vec<CredentialInfo> {
-    let mut all: Vec<Record> = records(view).filter(|record| record.is_live(view, now_s)).collect();
+    let is_live = |record: &Record| now_s <= record.info.expires && record.has_user(view);
+    let mut all: Vec<Record> = records(view).filter(is_live).collect();
     all.sort_by_key(|record| record.info.created);
     all.into_iter().map(|record| record.info).collect()
 }
@@ -215,15 +221,16 @@ mod tests {
     }
 
     #[test]
-    fn a_new_record_clears_away_only_dead_ones() {
-        let old = [record("live", "1", 50), record("expired", "1", 49), record("orphan", "0", 100)];
+    fn a_new_record_clears_away_orphans_and_only_the_earliest_of_many_expired_ones() {
+        let mut old = vec![record("live", "1", 50), record("expired", "1", 48), record("orphan", "0", 100)];
+        old.extend((0..KEPT_EXPIRED).map(|number| record(&format!("kept{number}"), "1", 49)));
         let mut entries: Vec<_> = old.iter().map(stored).collect();
         entries.extend([ann(json!({"uid": "1"})), (key(LEGACY_CREDENTIALS), b"{}".into())]);
         let ops = record("new", "1", 100).store(&view(&entries)).build().ops;
         let deleted: Vec<&Op> = ops.iter().filter(|op| matches!(op, Op::Delete { .. })).collect();
         assert_eq!(
             deleted,
-            [&Op::Delete { key: "u/expired".into() }, &Op::Delete { key: "u/orphan".into() }]
+            [&Op::Delete { key: "u/orphan".into() }, &Op::Delete { key: "u/expired".into() }]
         );
     }
 }

@@ -42,11 +42,11 @@ pub async fn run(cluster: &Cluster) {
 async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) -> bool {
     if object.uid().is_empty() {
         object.edit_meta().uid().set(&clock::uuid());
-        object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::wall()));
+        object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::agreed()));
     }
     let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
     if let Some((old, kind)) = stored.zip(Kind::of(object.api_version(), object.kind())) {
-        api::managed::system::record(kind, &old, &mut object, clock::wall());
+        api::managed::system::record(kind, &old, &mut object, clock::agreed());
     }
     let plan =
         TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).put(&key, object.to_vec());

@@ -26,11 +26,11 @@ impl Tokens {
 
     /// Checks everything but the audience.
     pub async fn verify(&self, token: &str) -> Result<Arc<Verified>, Rejection> {
-        match self.verifier.verify(token, &self.store.view(), clock::wall()) {
+        match self.verifier.verify(token, &self.store.view(), clock::agreed()) {
             // The token may be newer than this node's state.
             Err(Rejection::NoKey | Rejection::Gone(_)) => {
                 let view = self.store.linearizable().await.ok_or(Rejection::Unconfirmed)?;
-                self.verifier.verify(token, &view, clock::wall())
+                self.verifier.verify(token, &view, clock::agreed())
             }
             decided => decided,
         }

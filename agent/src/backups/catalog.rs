@@ -193,7 +193,10 @@ pub fn retention(
 ) -> Removal {
     let mut own: Vec<_> =
         backups(snapshots).into_iter().filter(|one| one.tag("cluster") == cluster).collect();
-    own.sort_by_key(|backup| backup.tag("backup") == current);
+
+    // A backup that is dated after the current one comes from a clock that was ahead, and must not displace newer ones.
+    let now = own.iter().find(|backup| backup.tag("backup") == current).map(|backup| backup.time);
+    own.sort_by_key(|backup| (backup.tag("backup") == current, now.is_none_or(|now| backup.time <= now)));
     own.truncate(own.len().saturating_sub(keep));
     removal(snapshots, &own, in_use, |snapshot| snapshot.tag("cluster") == cluster)
 }
@@ -268,6 +271,15 @@ mod tests {
         assert_eq!(newest_with(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m8");
         repository.back_up("a", 9, true);
         assert_eq!(repository.retain("9", 1, &[]), "s9 v9 m9");
+    }
+
+    #[test]
+    fn a_backup_from_the_future_does_not_displace_newer_ones() {
+        let mut repository = Repository::default();
+        for number in [900, 1, 2] {
+            repository.back_up("a", number, true);
+        }
+        assert_eq!(repository.retain("2", 2, &[]), "s1 v1 m1 s2 v2 m2");
     }
 
     #[test]

@@ -113,7 +113,7 @@ impl Fetched {
             node: settings::is_directory(location).then(|| node.into()),
             schedule,
             // The other nodes have yet to join.
-            not_before: clock::wall()
+            not_before: clock::agreed()
                 .as_second()
                 .saturating_add_unsigned(schedule.every_s.min(u32::MAX.into())),
             sealed: settings::seal(credentials, keys, super::nonce()),

@@ -311,7 +311,7 @@ impl Backups {
                 .then(|| (PathBuf::from(path), selection::label(&volume)))
         };
         let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
-        let ((path, claim), time) = (here().ok_or_else(gone)?, clock::wall());
+        let ((path, claim), time) = (here().ok_or_else(gone)?, clock::agreed());
         let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
         tags.push(format!("claim={claim}"));
         let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;

@@ -52,7 +52,7 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             }
             continue;
         };
-        let (history, now) = (History::of(&view), clock::wall());
+        let (history, now) = (History::of(&view), clock::agreed());
         let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
@@ -122,7 +122,7 @@ fn ended(id: String, started: Timestamp, saved: Result<Manifest, String>) -> Bac
         }
         lines
     });
-    BackupRun { id, started, ended: clock::wall(), result, problems, warnings }
+    BackupRun { id, started, ended: clock::agreed(), result, problems, warnings }
 }
 
 async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
@@ -143,7 +143,7 @@ async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
 }
 
 async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, BackupError> {
-    let (view, cluster, time) = (backups.view().await?, &backups.cluster.identity.cluster, clock::wall());
+    let (view, cluster, time) = (backups.view().await?, &backups.cluster.identity.cluster, clock::agreed());
     // After the view, so that they decrypt all that is in it.
     let keys = backups.objects.keys.data_keys().await?;
     let (revision, read) = (view.revision().0, view.clone());
@@ -293,7 +293,7 @@ async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(),
     let view = backups.view().await?;
     let Some(in_use) = super::in_use(&view) else { return Ok(()) };
     let (cluster, keep) = (backups.cluster.identity.cluster.as_str(), Settings::of(&view)?.schedule.keep);
-    let may_prune = History::of(&view).may_prune(clock::wall().as_second())
+    let may_prune = History::of(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
     drop(view);
     // A node that was lost during this backup has left its lock.

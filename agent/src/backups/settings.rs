@@ -109,9 +109,15 @@ impl Settings {
         Some(self.schedule.every_s.min(u32::MAX.into()) as i64).filter(|seconds| *seconds > 0)
     }
 
+    /// It is at most one interval ahead, unless a wrong clock has written it.
+    fn not_before(&self, now: i64) -> i64 {
+        let latest = now + self.every_s().unwrap_or(0) + GRACE_S;
+        if self.not_before > latest { 0 } else { self.not_before }
+    }
+
     /// Whether a scheduled backup should start. A run that is dated in the future does not hold it back.
     pub fn is_due(&self, history: &History, now: i64) -> bool {
-        let Some(every_s) = self.every_s().filter(|_| now >= self.not_before) else { return false };
+        let Some(every_s) = self.every_s().filter(|_| now >= self.not_before(now)) else { return false };
         let has_passed = |since: Timestamp, seconds| !(0..seconds).contains(&(now - since.as_second()));
         let failure = history.last.as_ref().filter(|last| last.result == BackupResult::Failed);
         // Only once, so that a dead node does not make retention replace all older backups.
@@ -124,7 +130,7 @@ impl Settings {
     pub fn health(&self, history: &History, now: i64) -> BackupHealth {
         let overdue = self.every_s().is_some_and(|every_s| {
             let next = history.last_success.map_or(0, |started| started.as_second() + every_s);
-            now > next.max(self.not_before) + GRACE_S.max(every_s / 2)
+            now > next.max(self.not_before(now)) + GRACE_S.max(every_s / 2)
         });
         let mut notes = Vec::new();
         if let Some(BackupRun { id, result, warnings, .. }) = &history.last {
@@ -187,6 +193,12 @@ mod tests {
             BackupRun { id: "x".into(), started, ended, result, problems: vec![], warnings: vec![] },
             result == BackupResult::Partial,
         )
+    }
+
+    #[test]
+    fn a_schedule_that_was_set_while_the_clock_was_ahead_starts_now() {
+        let settings = Settings { not_before: 400 * 86_400, ..settings(3_600) };
+        assert!(settings.is_due(&History::default(), 1_000));
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub async fn wait_for_keyring(store: &Store) -> bool {
 /// Signs a certificate that authenticates only together with its record.
 pub fn credential(keyring: &KeyAccess, user: &str, lifetime_s: u64) -> Result<Response, SignError> {
     let lifetime_s = u32::try_from(lifetime_s).unwrap_or(u32::MAX).into();
-    let credential = authority(keyring)?.sign_client_for(user, &[], clock::wall(), lifetime_s)?;
+    let credential = authority(keyring)?.sign_client_for(user, &[], clock::agreed(), lifetime_s)?;
     Ok(Response::Signed { certificate: credential.certificate, key: credential.key })
 }
 
@@ -69,7 +69,7 @@ pub fn client(keyring: &KeyAccess, user: &str, groups: &[String]) -> Result<Resp
     if user != ADMIN || groups != [ADMINS] {
         return Err(SignError::NotTheAdmin);
     }
-    let credential = authority(keyring)?.sign_client(user, &[ADMINS], clock::wall())?;
+    let credential = authority(keyring)?.sign_client(user, &[ADMINS], clock::agreed())?;
     Ok(Response::Signed { certificate: credential.certificate, key: credential.key })
 }
 
@@ -140,7 +140,7 @@ pub fn sign_node(
         vec![request.address.ip(), std::net::Ipv4Addr::LOCALHOST.into(), network.api_address().into()];
     addresses.dedup();
     let others: Vec<String> = addresses.iter().map(ToString::to_string).chain(extra_names).collect();
-    authority.sign_member(&request.signing_request, &request.name, &others, clock::wall(), lifetime)
+    authority.sign_member(&request.signing_request, &request.name, &others, clock::agreed(), lifetime)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub fn is_on(view: &View) -> bool {
 
 /// The stored form of a decision that is made now.
 pub fn record(on: bool) -> Vec<u8> {
-    serde_json::to_vec(&EvictionPause { on, since_ms: clock::wall().as_millisecond() }).unwrap_or_default()
+    serde_json::to_vec(&EvictionPause { on, since_ms: clock::agreed().as_millisecond() }).unwrap_or_default()
 }
 
 /// The transaction that stores the leader's decision.

@@ -73,7 +73,7 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
     let authority = pki::certificate_der(&cluster.identity.ca_certificate)?;
     let token = Token { ca_hash: sha(&authority), secret: pki::hex(&bytes) };
     let record = TokenRecord {
-        expires: clock::wall().as_second() + timing::TOKEN_LIFETIME.as_secs() as i64,
+        expires: clock::agreed().as_second() + timing::TOKEN_LIFETIME.as_secs() as i64,
         no_voter,
     };
     let key = format!("{TOKENS}{}", token.secret_hash());
@@ -123,7 +123,7 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinAnsw
 /// leader. The expiry date comes from another node's clock, so it is only a backstop.
 fn token_record(view: &View, key: &str) -> Option<TokenRecord> {
     let record: TokenRecord = serde_json::from_slice(view.get(key.as_bytes())?.value()).ok()?;
-    (record.expires + TOKEN_CLOCK_SKEW_S >= clock::wall().as_second()).then_some(record)
+    (record.expires + TOKEN_CLOCK_SKEW_S >= clock::agreed().as_second()).then_some(record)
 }
 
 /// Writes the member's record, its block and its Node object in one transaction.
@@ -331,7 +331,7 @@ pub fn new_node(member: &Member, network: &ClusterNetwork) -> Object {
     Object(json!({
         "apiVersion": "v1", "kind": "Node",
         "metadata": {
-            "name": member.name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall()),
+            "name": member.name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed()),
             "labels": {
                 "kubernetes.io/hostname": member.name, "kubernetes.io/os": "linux", "beta.kubernetes.io/os": "linux",
             },
@@ -340,7 +340,7 @@ pub fn new_node(member: &Member, network: &ClusterNetwork) -> Object {
         "status": {
             "addresses": [{"type": "InternalIP", "address": member.address.ip().to_string()}, {"type": "Hostname", "address": member.name}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "Joining", "message": "the agent has not reported yet",
-                "lastHeartbeatTime": duration::rfc3339(clock::wall()), "lastTransitionTime": duration::rfc3339(clock::wall())}],
+                "lastHeartbeatTime": duration::rfc3339(clock::agreed()), "lastTransitionTime": duration::rfc3339(clock::agreed())}],
         },
     }))
 }

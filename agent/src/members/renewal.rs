@@ -12,6 +12,7 @@ use raft_store::version;
 use tracing::{info, warn};
 
 use crate::clock;
+use crate::clock::comparison::Verdict;
 use crate::cluster::Cluster;
 use crate::identity;
 use crate::identity::credential::Credential;
@@ -30,7 +31,7 @@ const RETRY: Duration = Duration::from_secs(2);
 pub async fn run(keyring: KeyAccess, credential: Credential) {
     // A node without a battery-backed clock may not have the correct time yet, and would sign invalid
     // certificates.
-    if validity(&credential).is_some_and(|(from, _)| clock::wall().as_second() < from) {
+    if validity(&credential).is_some_and(|(from, _)| clock::agreed().as_second() < from) {
         tokio::time::sleep(MAX_SLEEP).await;
     }
     let mut pause = RETRY;
@@ -76,8 +77,14 @@ fn due_in(cluster: &Cluster, credential: &Credential) -> Duration {
     if !covers_this_node(cluster, credential) {
         return Duration::ZERO;
     }
-    let now = clock::wall().as_second();
-    validity(credential).map_or(Duration::ZERO, |validity| signing::renew_in(validity, now))
+    let Some(validity @ (valid_from, _)) = validity(credential) else { return Duration::ZERO };
+    let now = clock::agreed().as_second();
+
+    // A certificate only seems to be from the future, and clients with a correct clock still accept it.
+    if now < valid_from && clock::verdict() != Verdict::Trusted {
+        return RETRY;
+    }
+    signing::renew_in(validity, now)
 }
 
 fn covers(credential: &Credential, setting: &Setting) -> bool {
@@ -121,7 +128,7 @@ async fn renew(keyring: &KeyAccess, credential: &Credential, is_current: bool) -
         .map_err(|error| text(&error))?;
     let is_covered = is_current && covers_this_node(cluster, credential);
     if is_covered
-        && validity(credential).is_some_and(|old| !signing::is_better(new, old, clock::wall().as_second()))
+        && validity(credential).is_some_and(|old| !signing::is_better(new, old, clock::agreed().as_second()))
     {
         return Ok(());
     }

@@ -137,6 +137,8 @@ pub enum Request {
     Backup(Vec<u8>),
     /// Serve the directory of the backup repository. HTTP follows in both directions. From cluster version 5 on.
     BackupDirectory,
+    /// Report the voters' wall times (`crate::members::clock_check`). From cluster version 6 on.
+    Clocks,
 }
 
 /// The kind of session that a client opens in a container.
@@ -321,6 +323,8 @@ pub enum Response {
     Token(String),
     /// The drill, or why it was not started, in JSON.
     Drill(Vec<u8>),
+    /// The IDs of voters, and their Unix times in milliseconds.
+    Clocks(Vec<(u64, i64)>),
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of

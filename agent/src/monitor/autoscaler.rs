@@ -108,7 +108,7 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
             found.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
         let (workload, now) = (
             found.as_ref().map(|(workload, ..)| workload),
-            control::Now { millis: clock::millis(), wall: clock::wall() },
+            control::Now { millis: clock::millis(), wall: clock::agreed() },
         );
         let decision = state.decide(autoscaler, workload, &pods, now);
         if let Some((replicas, reason)) = &decision.scale

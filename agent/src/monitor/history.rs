@@ -113,7 +113,7 @@ pub fn append(
     let stored = view.get(SUMMARY.as_bytes());
     let mut summary: Summary =
         stored.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default();
-    let time = api::duration::rfc3339(clock::wall());
+    let time = api::duration::rfc3339(clock::agreed());
     let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
     let plan = push(plan.expect_unchanged(SUMMARY, stored), &mut summary, &entry);
     plan.put(SUMMARY, json!(summary).to_string())
@@ -166,7 +166,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
     while leadership.wait_for(|now| now.leader.is_some()).await.is_ok()
         && leadership.wait_for(|now| now.leader.is_none()).await.is_ok()
     {
-        let (since, began, mut missing) = (clock::wall(), clock::millis(), BTreeSet::new());
+        let (since, began, mut missing) = (clock::agreed(), clock::millis(), BTreeSet::new());
         let voters = cluster.store.view().members().voters.clone();
         while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|now| now.leader.is_some()))
             .await
@@ -179,7 +179,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         if missing.is_empty() || !voters.contains(&cluster.me()) {
             continue;
         }
-        let (ended, seconds) = (clock::wall(), (clock::millis() - began) / 1000);
+        let (ended, seconds) = (clock::agreed(), (clock::millis() - began) / 1000);
         let (since, missing) = (api::duration::rfc3339(since), Vec::from_iter(missing).join(", "));
         let detail = format!("no leader for {seconds} s from {since}; this node could not reach {missing}");
         for _ in 0..5 {
@@ -222,7 +222,7 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     if new == old {
         return true;
     }
-    let time = api::duration::rfc3339(clock::wall());
+    let time = api::duration::rfc3339(clock::agreed());
     let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY, stored);
     for (event, node, detail) in changes(&old, &new) {
         let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };

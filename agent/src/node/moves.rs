@@ -88,14 +88,14 @@ impl Mover {
     /// Checks a request and records its move. With an `origin`, the data comes from the [`Fill`].
     pub async fn start(&self, request: MoveRequest, origin: Option<Value>) -> Result<VolumeMove, ApiError> {
         let (id, epoch) = (format!("{:012x}", clock::random_u64() >> 16), self.cluster.identity.epoch);
-        let blank = VolumeMove { id, epoch, origin, started: clock::wall(), ..VolumeMove::default() };
+        let blank = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
         for _ in 0..ATTEMPTS {
             let view = self.objects.view(Freshness::Linearizable).await?;
             if view.version() < version::VOLUME_MOVES {
                 let why = "volumes can be moved once all nodes are upgraded: see 'skein cluster status'";
                 return Err(ApiError::BadRequest(why.into()));
             }
-            let setting = (Now { millis: clock::millis(), wall: clock::wall() }, *self.cluster.network());
+            let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
             let (state, asked, blank) = (view.clone(), request.clone(), blank.clone());
             let planned = clock::blocking(move || moves::plan(&state, setting, &asked, blank)).await;
             let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;

@@ -56,7 +56,7 @@ impl Objects {
             let mut new = object.clone();
             let locks = complete(&mut new, &view)?;
             hooks.mutate(&view, None, &mut new).await?;
-            admission::prepare_create(kind, namespace, &mut new, clock::wall(), &clock::uuid());
+            admission::prepare_create(kind, namespace, &mut new, clock::agreed(), &clock::uuid());
             model.default(&mut new);
             let extra = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
                 Err(_) if attempt == 0 => {

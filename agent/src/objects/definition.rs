@@ -24,7 +24,7 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
     let others: Vec<Object> = entries.filter_map(|entry| summary::of_definition(entry.value())).collect();
     let group: Vec<&Object> =
         others.iter().filter(|other| other.text("/spec/group") == new.text("/spec/group")).collect();
-    status::accept_names(new, &group, &duration::rfc3339(clock::wall()));
+    status::accept_names(new, &group, &duration::rfc3339(clock::agreed()));
 }
 
 pub fn warnings(definition: &Object, view: &View) -> Vec<String> {

@@ -131,7 +131,7 @@ impl Objects {
                 spent => spent?,
             };
             let verdict =
-                decide(target.kind, &object.clone().without_resource_version(), options, clock::wall());
+                decide(target.kind, &object.clone().without_resource_version(), options, clock::agreed());
             let done = deleted_status(target.kind.plural, target.kind.group, target.name, object.uid());
             let plan = TransactionBuilder::new().expect_revision(&target.key(), entry.mod_revision().0);
             let plan = spent.into_iter().fold(plan, budget::write);

@@ -58,7 +58,7 @@ impl Objects {
             Part::Scale => Scope::Scale,
             Part::EphemeralContainers => Scope::EphemeralContainers,
         };
-        Writer { kind, topology, manager, scope, now: clock::wall() }
+        Writer { kind, topology, manager, scope, now: clock::agreed() }
     }
 
     /// Sets the managed fields of a requested object. What admission adds later has no owner, as in Kubernetes.

@@ -38,7 +38,7 @@ fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> 
     if entries.peek().is_none() {
         return Ok(Vec::new());
     }
-    let meter = quota::meter(view, clock::wall());
+    let meter = quota::meter(view, clock::agreed());
     let (mut census, mut charges) = (Census::new(view, &meter, new.namespace()), Vec::new());
     for entry in entries {
         let stored = decode_object(entry)?.without_resource_version();

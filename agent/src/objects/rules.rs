@@ -225,7 +225,7 @@ static RULES: [Rules; 34] = [
         kind: typed::PersistentVolume::ID,
         prepare: |volume| {
             pending(volume, "kubernetes.io/pv-protection");
-            volume.set(&["status", "lastPhaseTransitionTime"], json!(duration::rfc3339(clock::wall())));
+            volume.set(&["status", "lastPhaseTransitionTime"], json!(duration::rfc3339(clock::agreed())));
         },
         ..BASE
     },
@@ -241,7 +241,7 @@ static RULES: [Rules; 34] = [
     Rules {
         kind: typed::CronJob::ID,
         prepare: |object| object.0["status"] = json!({}),
-        preserve: |old, new| keep_schedule(old, new, clock::wall()),
+        preserve: |old, new| keep_schedule(old, new, clock::agreed()),
         ..BASE
     },
     Rules {

@@ -146,7 +146,7 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
                 set("token", &issue::sign(&objects.keys, &ring, &Claims::of_secret(target.name, &account))?);
             }
             if filled != secret {
-                api::managed::system::record(target.kind, &secret, &mut filled, crate::clock::wall());
+                api::managed::system::record(target.kind, &secret, &mut filled, crate::clock::agreed());
                 let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
                 let plan = plan.put(&target.key(), opener.seal(&filled.without_resource_version()));
                 objects.store.transact(plan.build(), None).await.map_err(write_error)?;

@@ -92,7 +92,7 @@ pub async fn run(cluster: Arc<Cluster>) {
     loop {
         let view = cluster.store.view();
         let schedule = Schedule::of(&view);
-        let now = clock::wall().as_second();
+        let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
         let is_ours = initialized && view.members().is_voter(cluster.me());
         // A linearizable read, so that a node that was off for days does not save stale state under today's

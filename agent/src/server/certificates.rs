@@ -50,14 +50,14 @@ impl Authenticated {
 
     /// The user, unless the certificate has expired or [`Authenticated::until_invalid`] has returned.
     pub fn current_user(&self) -> Option<User> {
-        let is_valid = !self.is_revoked.load(Relaxed) && clock::wall().as_second() <= self.until_s;
+        let is_valid = !self.is_revoked.load(Relaxed) && clock::agreed().as_second() <= self.until_s;
         is_valid.then(|| self.user.clone())
     }
 
     /// Returns once the certificate has expired or is revoked.
     pub async fn until_invalid(&self, store: &Store) {
         let expired = async {
-            while let left_s @ 0.. = self.until_s - clock::wall().as_second() {
+            while let left_s @ 0.. = self.until_s - clock::agreed().as_second() {
                 tokio::time::sleep(Duration::from_secs(left_s.clamp(1, CLOCK_CHECK_S).unsigned_abs())).await;
             }
         };

@@ -264,7 +264,7 @@ fn enable_keep_alive(stream: &TcpStream) {
 
 fn proved<S>(stream: &TlsStream<S>, certificates: &Certificates) -> Option<Authenticated> {
     let chain = stream.get_ref().1.peer_certificates()?;
-    certificates.prove(chain, clock::wall())
+    certificates.prove(chain, clock::agreed())
 }
 
 /// Returns when a connection must end, with all its watches and streams, because its certificate is no longer valid.

@@ -172,6 +172,7 @@ async fn answer(
         Request::MoveProgress { id } => peers.mover.progress(&id),
         Request::Backup(job) => return peers.backups.serve_job(&job, send).await,
         Request::BackupDirectory => return peers.backups.serve_directory(send, receive).await,
+        Request::Clocks => crate::members::clock_check::answer(),
         Request::Marks => consistency::own(&cluster.store).await,
         Request::NetworkFollows { revision } => draining::answer(&peers.fabric, revision).await,
         Request::Replace { signing_request, life, place, why } => {

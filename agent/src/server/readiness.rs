@@ -3,13 +3,14 @@
 use hyper::header::DATE;
 
 use super::http::{self, Answer};
+use crate::cluster::Cluster;
 use crate::members::lifecycle::{Lifecycle, Stage};
-use crate::store::Store;
 use crate::timing;
 
 /// `/livez` and `/healthz` report that the agent runs, and `/readyz` that its API can serve requests.
-pub async fn answer(store: &Store, lifecycle: &Lifecycle, path: &str) -> Answer {
-    let problem = if path == "/readyz" { problem(store, lifecycle).await } else { None };
+pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle, path: &str, query: Option<&str>) -> Answer {
+    let checks_clock = !query.is_some_and(|query| query.split('&').any(|pair| pair == "exclude=clock"));
+    let problem = if path == "/readyz" { problem(cluster, lifecycle, checks_clock).await } else { None };
     let mut answer = match problem {
         None => http::plain(200, "ok"),
         Some(problem) => http::plain(503, &format!("not ready: {problem}\n")),
@@ -20,13 +21,17 @@ pub async fn answer(store: &Store, lifecycle: &Lifecycle, path: &str) -> Answer 
     answer
 }
 
-async fn problem(store: &Store, lifecycle: &Lifecycle) -> Option<&'static str> {
+async fn problem(cluster: &Cluster, lifecycle: &Lifecycle, checks_clock: bool) -> Option<String> {
     if lifecycle.is_removed() {
-        return Some("this node has been removed from the cluster");
+        return Some("this node has been removed from the cluster".into());
     }
     if *lifecycle.shutdown.borrow() != Stage::Up {
-        return Some("this node is shutting down");
+        return Some("this node is shutting down".into());
     }
-    let read = tokio::time::timeout(timing::READINESS.get(), store.linearizable()).await;
-    (!matches!(read, Ok(Some(_)))).then_some("this node cannot reach a quorum")
+    if checks_clock && let Some(suspicion) = *cluster.clock_suspicion.borrow() {
+        return Some(suspicion.to_string());
+    }
+
+    let read = tokio::time::timeout(timing::READINESS.get(), cluster.store.linearizable()).await;
+    (!matches!(read, Ok(Some(_)))).then(|| "this node cannot reach a quorum".into())
 }

@@ -150,7 +150,7 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
     };
     let form = match () {
         () if accept.table => {
-            Form::Table { now: clock::wall(), include: include(query.get("includeObject")) }
+            Form::Table { now: clock::agreed(), include: include(query.get("includeObject")) }
         }
         () if accept.metadata_only => Form::Metadata,
         () => Form::Whole,
@@ -176,7 +176,7 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
         return Ok(http::json(200, &model.scale_of(&object)));
     }
     if accept.table {
-        let row = model.row(&object, clock::wall(), include(query.get("includeObject")));
+        let row = model.row(&object, clock::agreed(), include(query.get("includeObject")));
         let metadata = json!({"resourceVersion": object.resource_version()});
         return Ok(http::json(200, &tables::table(model.columns(), vec![row], metadata)));
     }

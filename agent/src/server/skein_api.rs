@@ -99,7 +99,7 @@ pub async fn answer(
         (Method::POST, ["users", name, "credentials"]) => {
             credentials::create(server, caller, Some(name), request).await
         }
-        (Method::GET, ["credentials"]) => credentials::list(&server.objects).await,
+        (Method::GET, ["credentials"]) => credentials::list(&server.objects, request.uri().query()).await,
         (Method::DELETE, ["credentials", id]) => credentials::revoke(&server.objects, id).await,
         (Method::PUT, ["repositories", name @ ..]) => {
             users::share(&server.objects, None, &name.join("/"), request).await

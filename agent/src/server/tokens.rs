@@ -97,7 +97,7 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
         options.dry_run,
     )
     .await?;
-    let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::wall());
+    let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::agreed());
     // Nothing is stored, so a dry run is no different.
     let token = issue::issue(&objects.keys, &view, &spec).await?;
     let claims = Claims::unverified(&token);

@@ -358,7 +358,7 @@ impl Watch {
         let definitions =
             if std::mem::take(&mut self.with_definitions) { model.columns() } else { json!([]) };
         let metadata = json!({"resourceVersion": object.resource_version()});
-        tables::table(definitions, vec![model.row(&object, clock::wall(), self.include)], metadata)
+        tables::table(definitions, vec![model.row(&object, clock::agreed(), self.include)], metadata)
     }
 
     fn bookmark(&self, revision: Revision, initial_end: bool) -> Vec<u8> {

@@ -7,7 +7,7 @@ use crate::identity::credential::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::failure_detector::lead;
 use crate::members::probe::Pings;
-use crate::members::{reach, versions, voters};
+use crate::members::{clock_check, reach, versions, voters};
 use crate::monitor::{Monitor, autoscaler, history};
 use crate::node::images;
 use crate::node::images::Images;
@@ -32,6 +32,7 @@ pub async fn run(
                 () = lead(cluster, &pings, epoch) => {}
                 () = voters::run(&keyring, epoch) => {}
                 () = reach::run(cluster, &pings) => {}
+                () = clock_check::lead(cluster) => {}
                 () = announcement::announce(cluster) => {}
                 () = images::copies::repair::keep(&images) => {}
                 () = history::run(cluster, epoch) => {}

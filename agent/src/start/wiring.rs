@@ -6,11 +6,12 @@ use std::sync::Arc;
 use netfabric::{Fabric, FabricConfig, LocalPod};
 use raft_store::{Config as ReplicaConfig, Input};
 use runtime::Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::access::Authorizer;
 use crate::access::tokens::Tokens;
 use crate::backups::{self, Backups};
+use crate::clock::comparison::Comparison;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -84,7 +85,17 @@ pub(super) async fn start(
     spawn(members::timeout_factor::follow(store.clone(), config.data.clone()));
     let core = Membership::new(me.node_id(), boot, clock::random_u64());
     let (gossip, suspects) = gossip::start(core, mesh.clone(), roster.clone());
-    let cluster = Arc::new(Cluster { config: config.clone(), identity, roster, mesh, store, suspects });
+    clock::compare(|comparison, _| *comparison = Comparison::new(me.node_id(), config.built));
+    let clock_suspicion = watch::Sender::new(None);
+    let cluster = Arc::new(Cluster {
+        config: config.clone(),
+        identity,
+        roster,
+        mesh,
+        store,
+        suspects,
+        clock_suspicion,
+    });
     let Cluster { config, store, roster, suspects, .. } = &*cluster;
 
     let (pings, lifecycle) = (Arc::new(Pings::new(*cluster.network())), Lifecycle::default());
@@ -161,6 +172,7 @@ pub(super) async fn start(
     spawn(controllers::run(cluster.clone(), host.objects.clone()));
     spawn(token_secrets::run(host.objects.clone()));
     spawn(release_memory(cluster.store.clone()));
+    spawn(members::clock_check::run(cluster.clone()));
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));

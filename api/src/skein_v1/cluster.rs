@@ -137,6 +137,9 @@ pub struct MemberStatus {
     pub disk_full: bool,
     pub network_blocked: bool,
     pub peers_unreachable: bool,
+    /// Why its clock is suspect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_problem: Option<String>,
 }
 
 /// The values of [`MemberStatus::state`].

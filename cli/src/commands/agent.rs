@@ -154,6 +154,8 @@ impl Agent {
             certificate_lifetime: Duration::from_secs(self.certificate_lifetime_s),
             compare_states: Duration::from_secs(self.compare_states_s),
             commit: super::COMMIT,
+            built: option_env!("SKEIN_BUILD_TIME")
+                .and_then(|seconds| jiff::Timestamp::from_second(seconds.parse().ok()?).ok()),
         };
         config.apply_client_limits();
         let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(2, MAX_WORKERS);

@@ -422,6 +422,11 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
             "Note:      {name} cannot reach some nodes: see PeersUnreachable in 'skein describe node {name}'"
         );
     }
+    for MemberStatus { name, clock_problem, .. } in &status.members {
+        if let Some(problem) = clock_problem {
+            println!("Note:      {name}: {}", output::one_line(problem));
+        }
+    }
     for wait in status.encryption.iter().flat_map(|encryption| &encryption.waits_for) {
         println!("Note:      encryption is waiting for {}: {}", wait.node, wait.reason);
     }

@@ -39,7 +39,7 @@ impl Credential {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Credential::Ls { user, output: format } => {
-                let list = list(client, user.as_deref()).await?;
+                let list = list(client, PATH, user.as_deref()).await?;
                 match format.as_deref() {
                     Some("json") => output::raw(&output::json(&json!(list))),
                     Some(_) => output::raw(&output::yaml(&json!(list))),
@@ -49,7 +49,8 @@ impl Credential {
             }
             Credential::Revoke { mut ids, user } => {
                 if let Some(user) = user {
-                    let list = list(client, Some(&user)).await?;
+                    // A credential may only seem expired, to a clock that is ahead.
+                    let list = list(client, &format!("{PATH}?expired=true"), Some(&user)).await?;
                     ids.extend(list.items.into_iter().map(|credential| credential.id));
                     ids.extend(list.accepts_legacy.then(|| LEGACY_CREDENTIALS.into()));
                     if ids.is_empty() {
@@ -87,8 +88,8 @@ pub fn explained(error: ClientError) -> CommandError {
     }
 }
 
-async fn list(client: &Client, user: Option<&str>) -> Result<CredentialList, CommandError> {
-    let mut list: CredentialList = client.fetch(PATH).await.map_err(explained)?;
+async fn list(client: &Client, path: &str, user: Option<&str>) -> Result<CredentialList, CommandError> {
+    let mut list: CredentialList = client.fetch(path).await.map_err(explained)?;
     list.items.retain(|credential| user.is_none_or(|user| credential.user == user));
     list.accepts_legacy &= user.is_none_or(|user| user == ADMIN);
     Ok(list)

@@ -120,7 +120,7 @@ export function nodeHealth(node?: Node, member?: Member): Health {
   if (state === "suspected") return { tone: "warn", label: "Unreachable", reason: "This node has stopped responding." };
   if (ready?.status === "False") return { tone: "bad", label: "Not ready", reason: ready.message };
   const trouble = node?.status?.conditions?.find(
-    ({ type, status }) => /Pressure$|Unavailable$/.test(type) && status === "True",
+    ({ type, status }) => /Pressure$|Unavailable$|^ClockSuspect$/.test(type) && status === "True",
   );
   if (trouble) return { tone: "warn", label: trouble.type, reason: trouble.message };
   if (member?.diskFull) return { tone: "warn", label: "Disk full", reason: "Free disk space on this node." };

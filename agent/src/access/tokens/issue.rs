@@ -150,7 +150,7 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
         let why = "service account tokens are unavailable until every node is upgraded to this release";
         return Err(ApiError::Unavailable(why.into()));
     }
-    let claims = spec.claims(view, clock::wall(), clock::uuid())?;
+    let claims = spec.claims(view, clock::agreed(), clock::uuid())?;
     let ring = Ring::in_view(view).ok_or_else(|| unavailable(&OpenError::Absent))?;
     if ring.held().contains_key(&keyring.cluster.me()) {
         return sign(keyring, &ring, &claims);
@@ -191,7 +191,7 @@ pub async fn handle_request(keyring: &KeyAccess, from: NodeId, bytes: &[u8]) -> 
         let request: SignRequest = serde_json::from_slice(bytes).map_err(|error| unavailable(&error))?;
         let view = cluster.store.at_least(Revision(request.revision)).await;
         let view = view.ok_or_else(|| unavailable(&"the voter has not caught up"))?;
-        let claims = request.spec.claims(&view, clock::wall(), clock::uuid())?;
+        let claims = request.spec.claims(&view, clock::agreed(), clock::uuid())?;
         sign(keyring, &Ring::in_view(&view).ok_or_else(|| unavailable(&OpenError::Absent))?, &claims)
     };
     signed.await.map_or_else(|error| Response::Refused(error.to_string()), Response::Token)

@@ -37,7 +37,7 @@ pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
     {
         return None;
     }
-    if clock::wall().as_second() - used_seconds > DAY_SECONDS {
+    if clock::agreed().as_second() - used_seconds > DAY_SECONDS {
         remember(&images.cluster.store, key, made).await;
     }
     Some(made)
@@ -45,7 +45,7 @@ pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
 
 pub async fn remember(store: &Store, key: &Digest, made: Made) {
     let record =
-        serde_json::to_vec(&Record { made, used_seconds: clock::wall().as_second() }).unwrap_or_default();
+        serde_json::to_vec(&Record { made, used_seconds: clock::agreed().as_second() }).unwrap_or_default();
     let plan = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
     let _ = store.transact(plan.build(), None).await;
 }

@@ -380,7 +380,7 @@ async fn record(
     let key = keys::object(images(), "", &name);
     let mut object = Object(json!({
         "apiVersion": images().api_version(), "kind": "Image",
-        "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall())},
+        "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec, "status": {"holders": holders},
     }));
     object.edit_meta().annotations().key(PULLED_BY).set_if_present(pulled_by);
@@ -395,7 +395,7 @@ pub async fn tag(store: &Store, image: &Object, reference: &str) -> Result<Objec
     let key = keys::object(images(), "", &name);
     let mut tagged = image.clone().without_resource_version();
     tagged.edit_meta().set_json(json!({
-        "name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall()),
+        "name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed()),
     }));
     Image::edit(&mut tagged).spec().reference().set(reference);
     store.transact(TransactionBuilder::new().put(&key, tagged.to_vec()).build(), None).await?;

@@ -347,7 +347,7 @@ fn image_object(reference: &str, spec: &Value, status: &Value) -> Object {
     let [name, _] = object_names(reference);
     let mut image = Object(json!({
         "apiVersion": images().api_version(), "kind": "Image",
-        "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall())},
+        "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec, "status": status,
     }));
     Image::edit(&mut image).spec().reference().set(reference);

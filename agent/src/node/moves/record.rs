@@ -43,7 +43,7 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
         if let Some(old) = object(view, PersistentVolume::KIND, "", &moved.volume) {
             let mut new = moves::apply(record, moved, &old).without_resource_version();
-            api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::wall());
+            api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::agreed());
             plan = plan.put(&key, new.to_vec());
         }
         let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);

@@ -4,6 +4,8 @@
 use api::containers::lifecycle;
 use api::typed::{Container, Pod, RestartPolicy};
 use api::{Object, containers};
+use control::wrong_clock;
+use jiff::Timestamp;
 
 use super::fields::{deletion_grace, first_container, has_ended, is_sidecar, reported, termination_grace};
 
@@ -72,6 +74,9 @@ pub struct Facts {
     pub containers: Vec<ContainerFact>,
     pub now: i64,
 }
+
+/// A smaller step of the wall clock merely lengthens a back-off.
+const CLOCK_STEP_MS: i64 = 60_000;
 
 /// The next thing to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,9 +189,12 @@ fn reconcile(pod: Option<&Object>, facts: &Facts) -> Step {
 }
 
 /// When `activeDeadlineSeconds` expires (Unix milliseconds).
-pub fn deadline(pod: &Object) -> Option<i64> {
+pub fn deadline(pod: &Object, now: Timestamp) -> Option<i64> {
     let seconds = Pod::of(pod).spec().active_deadline_seconds().filter(|_| !is_terminal(pod))?;
     let began = Pod::of(pod).status().start_time().timestamp()?;
+    if wrong_clock::is_implausible(began, now) {
+        return None;
+    }
     Some(began.as_millisecond().saturating_add(seconds.saturating_mul(1_000)))
 }
 
@@ -354,7 +362,12 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
         ContainerState::Exited { code, started, finished } if restarts(policy, code) => {
             let wait = if containers::is(pod, containers::CONTAINER) { short_back_off } else { back_off };
             let due = finished + wait(found.streak, finished - started);
-            if facts.now >= due { start(found.attempt + 1) } else { Considered::Later(Some(due)) }
+            // The container cannot have exited in the future, so the clock was set back.
+            if facts.now >= due || finished > facts.now + CLOCK_STEP_MS {
+                start(found.attempt + 1)
+            } else {
+                Considered::Later(Some(due))
+            }
         }
         ContainerState::Exited { .. } => Considered::Done,
     }

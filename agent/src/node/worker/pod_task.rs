@@ -188,13 +188,13 @@ impl PodTask {
             }
             self.follow_thaws(pod.as_ref());
             let now = clock::wall().as_millisecond();
+            let deadline = pod.as_ref().and_then(|pod| local_deadline(pod, now));
             let mut facts = facts(pod.as_ref(), state.as_ref(), &self.streaks, now);
             facts.sandboxed &= self.attached;
             facts.attached = facts.sandboxed;
             let first = pod.as_ref().and_then(|pod| status::first(pod, state.as_ref()));
             facts.paused = first.is_some_and(|first| self.is_paused(first));
             facts.shutdown = pod.as_ref().is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
-            let deadline = pod.as_ref().and_then(plan::deadline);
             let exceeded = self.take_eviction(pod.as_ref()).await.map(|message| ("Evicted", message));
             let late =
                 deadline.filter(|at| *at <= facts.now).map(|_| ("DeadlineExceeded", DEADLINE_MESSAGE.into()));
@@ -507,6 +507,14 @@ impl PodTask {
         let _ = tokio::time::timeout(Duration::from_secs(1), pod.wait_for(Option::is_none)).await;
         Ok(())
     }
+}
+
+/// The pod's deadline by this machine's clock, on which its plan is based.
+fn local_deadline(pod: &Object, now_ms: i64) -> Option<i64> {
+    let agreed = clock::agreed();
+    let remaining_ms = plan::deadline(pod, agreed)?.saturating_sub(agreed.as_millisecond());
+
+    Some(now_ms.saturating_add(remaining_ms))
 }
 
 /// Stops a container that failed a probe. The probe's grace period overrides the pod's.

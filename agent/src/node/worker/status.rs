@@ -11,6 +11,7 @@ use api::typed::{
     RestartPolicy,
 };
 use api::{Object, containers, duration};
+use control::wrong_clock;
 use jiff::Timestamp;
 use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState};
 use serde::Serialize;
@@ -56,6 +57,8 @@ pub struct Observed<'a> {
     pub health: Option<&'a Health>,
     pub is_paused: bool,
     pub now: Timestamp,
+    /// Whether a start time that contradicts `now` may be rewritten.
+    pub is_clock_trusted: bool,
 }
 
 /// The new status of `pod`; equal to the old one when nothing that it shows has changed.
@@ -106,7 +109,10 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
         "conditions": conditions(pod, phase, &incomplete, ready, seen),
     });
     let mut edit = PodStatus::edit_json(&mut status);
-    edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
+    let is_wrong = |started| seen.is_clock_trusted && wrong_clock::is_implausible(started, seen.now);
+    if !old.start_time().timestamp().is_some_and(is_wrong) {
+        edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
+    }
     edit.qos_class().set_if_present(old.qos_class());
     edit.reason().set_or_omit(old.reason());
     edit.message().set_or_omit(old.message());
@@ -375,6 +381,7 @@ mod tests {
                 health: None,
                 is_paused: false,
                 now: Timestamp::from_second(100).unwrap(),
+                is_clock_trusted: true,
             },
         )
     }
@@ -395,6 +402,30 @@ mod tests {
 
     fn running() -> ContainerStatus {
         ContainerStatus::Running(Started { pid: 1, started_at: runtime::clock::Timestamp::from_nanos(0) })
+    }
+
+    #[test]
+    fn a_start_in_the_future_is_rewritten_only_by_a_trusted_clock() {
+        let pod =
+            Object(json!({"spec": {"containers": []}, "status": {"startTime": "2030-01-01T00:00:00Z"}}));
+        let start_time = |is_clock_trusted| {
+            let seen = Observed {
+                containers: &[],
+                waiting: &BTreeMap::new(),
+                pod_ip: None,
+                host_ip: "10.0.0.1",
+                earlier: &BTreeMap::new(),
+                probes: &Probes::default(),
+                health: None,
+                is_paused: false,
+                now: "2027-01-01T00:00:00Z".parse().unwrap(),
+                is_clock_trusted,
+            };
+            of(&pod, &seen)["startTime"].clone()
+        };
+
+        assert_eq!(start_time(true), "2027-01-01T00:00:00Z");
+        assert_eq!(start_time(false), "2030-01-01T00:00:00Z");
     }
 
     #[test]

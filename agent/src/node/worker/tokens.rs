@@ -31,6 +31,8 @@ const START_WAIT_MS: u64 = 2_000;
 /// The bounds of the delay after a failure. The longer one also limits the effect of a jump of the clock.
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The delay before a token is requested again from a voter whose clock is wrong.
+const WRONG_CLOCK_DELAY: Duration = Duration::from_secs(10);
 /// The age at which even a long-lived token is refreshed.
 const MAX_AGE_S: i64 = 86_400;
 /// How far the clock of the voter that signs a token may be ahead.
@@ -191,7 +193,12 @@ async fn keep_fresh(
             Some(_) if is_overdue => (delay * 2).min(MAX_DELAY),
             _ => MIN_DELAY,
         };
-        let wait = if state.failure.is_some() { delay } else { MAX_DELAY };
+        let now_s = clock::agreed().as_second();
+        let wait = match state.failure {
+            Some(_) => delay,
+            None if state.held.iter().all(|held| held.has_fresh_claims(now_s)) => MAX_DELAY,
+            None => WRONG_CLOCK_DELAY,
+        };
         if sender.send_replace(state).held != sender.borrow().held {
             wake.notify_one();
         }
@@ -215,7 +222,7 @@ async fn refresh(
     let needed: BTreeSet<Wanted> =
         state.held.iter().map(|held| held.wanted.clone()).chain(all.clone()).collect();
     for wanted in needed {
-        let now_s = clock::wall().as_second();
+        let now_s = clock::agreed().as_second();
         if state.held.iter().any(|held| held.wanted == wanted && held.is_fresh(account_uid, now_s)) {
             continue;
         }

@@ -67,7 +67,7 @@ async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> 
     nodes.first()?;
     let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
     let mut object = stored.unwrap_or_else(|| {
-        let metadata = json!({"namespace": NAMESPACE, "name": NAME, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall())});
+        let metadata = json!({"namespace": NAMESPACE, "name": NAME, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())});
         Object(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}))
     });
     let mut edit = ConfigMap::edit(&mut object);
@@ -117,7 +117,7 @@ async fn check(
         return wait;
     }
     let since = old
-        .map_or_else(|| duration::rfc3339(clock::wall()), |old| old.last_transition_time().as_str().into());
+        .map_or_else(|| duration::rfc3339(clock::agreed()), |old| old.last_transition_time().as_str().into());
     let condition = json!({"type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message});
     APIService::edit(&mut service)
         .status()

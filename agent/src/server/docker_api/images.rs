@@ -235,7 +235,7 @@ async fn prune(call: &Call) -> Outcome {
             .iter()
             .find(|row| row["Id"] == record["spec"]["digest"])
             .and_then(|row| row["Labels"].as_object());
-        if labels.is_some_and(|labels| wanted.allow_pruning(labels, record, clock::wall())) {
+        if labels.is_some_and(|labels| wanted.allow_pruning(labels, record, clock::agreed())) {
             let steps = remove(call, record["spec"]["reference"].as_str().unwrap_or(""), false).await?;
             freed += record["spec"]["size"]
                 .as_u64()

@@ -100,8 +100,9 @@ fn list(call: &Call, networks: &[Object]) -> Outcome {
 
 async fn prune(call: &Call, networks: &[Object]) -> Outcome {
     let (wanted, mut removed) = (call.filters(&filters::OF_PRUNE)?, Vec::new());
-    for network in
-        networks.iter().filter(|one| wanted.allow_pruning(&labels::of(&one.0), &one.0, crate::clock::wall()))
+    for network in networks
+        .iter()
+        .filter(|one| wanted.allow_pruning(&labels::of(&one.0), &one.0, crate::clock::agreed()))
     {
         match call
             .objects(Network::KIND)

@@ -135,7 +135,7 @@ async fn prune(call: &Call) -> Outcome {
     let is_all = wanted.values("all").any(|value| matches!(value, "true" | "1"));
     for (claim, _) in own(call, &view) {
         if (is_all || containers::said(&claim, VOLUME) == Some(ANONYMOUS))
-            && wanted.allow_pruning(&labels::of(&claim.0), &claim.0, clock::wall())
+            && wanted.allow_pruning(&labels::of(&claim.0), &claim.0, clock::agreed())
         {
             match remove(call, claim.name()).await {
                 Ok(()) => removed.push(names::shown(&claim.0).to_string()),

@@ -144,9 +144,13 @@ fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed: &Credential) -
     })
 }
 
-pub async fn list(objects: &Objects) -> Reply {
+/// With `expired=true`, also lists those that would authenticate again if the clock was set back.
+pub async fn list(objects: &Objects, query: Option<&str>) -> Reply {
     let view = objects.view(Freshness::Linearizable).await?;
-    let items = credentials::live(&view, clock::wall().as_second());
+    let includes_expired = query.is_some_and(|query| query.split('&').any(|pair| pair == "expired=true"));
+    let valid_at = if includes_expired { i64::MIN } else { clock::agreed().as_second() };
+
+    let items = credentials::live(&view, valid_at);
     http::reply(200, &CredentialList { items, accepts_legacy: credentials::accepts_legacy(&view) })
 }
 

@@ -61,6 +61,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             disk_full: full.contains(&id) || node.as_ref().is_some_and(full_disks::has_full_disk),
             network_blocked: node.as_ref().is_some_and(crate::node::is_blocked),
             peers_unreachable: node.as_ref().is_some_and(crate::node::has_unreachable_peers),
+            clock_problem: node.as_ref().and_then(crate::node::clock_problem),
         }
     });
     let alive = listed.iter().filter(|member| state_of(member) == member_state::ALIVE);
@@ -115,7 +116,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         recoveries: recoveries.filter_map(|entry| serde_json::from_slice(entry.value()).ok()).collect(),
         backups: crate::backups::health(&view),
         api_address: Some(super::api_address::status(&view)).filter(|api| *api != Default::default()),
-        access_control: crate::access::activation::status(&view, crate::clock::wall()),
+        access_control: crate::access::activation::status(&view, crate::clock::agreed()),
     };
     http::reply(200, &status)
 }

@@ -22,7 +22,7 @@ use crate::store::{TransactionBuilder, decode_object};
 fn object(kind: &Kind, name: &str, spec: &Value) -> Object {
     Object(json!({
         "apiVersion": kind.api_version(), "kind": kind.kind,
-        "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::wall())},
+        "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec,
     }))
 }

@@ -356,5 +356,5 @@ pub async fn sleep_until(time: i64) {
 }
 
 pub fn now() -> i64 {
-    clock::wall().as_second()
+    clock::agreed().as_second()
 }

@@ -58,6 +58,18 @@ fn the_first_restart_is_immediate_and_later_ones_back_off() {
 }
 
 #[test]
+fn times_from_a_wrong_clock_neither_delay_a_restart_nor_end_a_pod() {
+    let exited = ContainerState::Exited { code: 1, started: 900_000, finished: 900_100 };
+    let containers = vec![fact("a", 1, exited), fact("b", 0, UP)];
+    assert_eq!(next(Some(&pod("Always", json!({}))), &facts(containers, 1_000)), start("a", 2));
+
+    let now: Timestamp = "2027-01-01T00:00:00Z".parse().unwrap();
+    let started = |time| Object(json!({"spec": {"activeDeadlineSeconds": 1}, "status": {"startTime": time}}));
+    assert_eq!(deadline(&started("2027-01-01T00:00:00Z"), now), Some(now.as_millisecond() + 1_000));
+    assert_eq!(deadline(&started("1970-01-01T00:00:00Z"), now), None);
+}
+
+#[test]
 fn the_back_off_resets_after_a_long_run() {
     assert_eq!(back_off(5, BACK_OFF_RESET_MS), 0);
     assert_eq!(back_off(streak(5, BACK_OFF_RESET_MS), 0), BACK_OFF_FIRST_MS);

@@ -10,6 +10,7 @@ use tracing::warn;
 
 use super::{ActError, PodTask, failed};
 use crate::clock;
+use crate::clock::comparison::Verdict;
 use crate::events::Report;
 use crate::node::worker::fields::has_ended;
 use crate::node::worker::plan::{self, Facts};
@@ -94,7 +95,8 @@ impl PodTask {
             probes: &self.probes,
             health: first.and_then(|first| self.checking.as_ref()?.health_of(first)),
             is_paused: first.is_some_and(|first| self.is_paused(first)),
-            now: clock::wall(),
+            now: clock::agreed(),
+            is_clock_trusted: clock::verdict() == Verdict::Trusted,
         };
         self.with_networks(pod, status::of(pod, &seen))
     }

@@ -55,6 +55,11 @@ pub async fn submit(
         let pod = decode_object(entry)?;
         match action {
             _ if uid.is_some_and(|uid| uid != pod.uid()) => return Err(target.not_found()),
+            Action::Pause | Action::Unpause if !containers::is(&pod, containers::CONTAINER) => {
+                return Err(ApiError::BadRequest(format!(
+                    "{name} was not created by 'skein run', and a pod cannot be paused"
+                )));
+            }
             _ if !containers::is(&pod, containers::CONTAINER) => {
                 return Err(ApiError::BadRequest(format!(
                     "{name} was not created by 'skein run': delete it with 'skein delete pod {name}'; its controller may recreate it"

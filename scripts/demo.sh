@@ -23,7 +23,7 @@ if [ -z "$binary" ]; then
     scripts/build.sh --workspace --bins
     testbed=${testbed:-${CARGO_TARGET_DIR:-target}/debug/testbed}
     binary=${CARGO_TARGET_DIR:-target}/debug/skein
-elif ! "$binary" --version >/dev/null; then
+elif [[ $("$binary" --version 2>/dev/null) != "skein "* ]]; then
     echo "demo: SKEIN_BIN must name a skein binary that runs on this machine, not $binary" >&2
     exit 1
 elif [ ! -x "$testbed" ]; then

@@ -24,7 +24,7 @@
 #   fuzz            cargo-fuzz
 #
 #   --no-build        Only what prebuilt binaries need to run: no toolchain, Node.js or cargo tools. For demo, test and vm
-#   --no-install      Only report what is missing
+#   --no-install      Only report what is missing. For check
 #   --preflight DIR   Also check that this user and this kernel can run test clusters, with their data in DIR
 #
 # It never removes a package, announces upgrades and downgrades, and neither starts nor enables a service. Without apt or without
@@ -51,6 +51,10 @@ while [ $# -gt 0 ]; do
             cluster_directory=${2:-}
             [ -n "$cluster_directory" ] || fail "--preflight needs a directory"
             shift
+            ;;
+        -h | --help)
+            sed -n '2,/^[^#]/s/^# \?//p' scripts/setup.sh
+            exit
             ;;
         -*) fail "unknown option '$1' (--no-build, --no-install, --preflight DIR)" ;;
         *) purposes+=("$1") ;;

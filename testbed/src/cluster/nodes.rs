@@ -142,6 +142,8 @@ impl Nodes {
         let (timeout, mut last) = (self.scaled(TIMEOUT / 2), String::new());
         let pause = self.scaled(Duration::from_millis(100));
         let found = clock::poll(timeout, pause, || attempt().map_err(|error| last = error.to_string()).ok());
+
+        let timeout = slowdown::stretch(timeout);
         found.ok_or_else(|| ClusterError::Timeout { what: what.to_owned(), timeout, last })
     }
 

@@ -34,7 +34,7 @@ pub struct MachineSize {
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
     cpus: Option<u8>,
     /// With --driver qemu: memory per node, in MiB [default: 1024].
-    #[arg(long = "memory", value_name = "MIB", value_parser = clap::value_parser!(u32).range(256..=1_048_576))]
+    #[arg(long = "memory", value_name = "MIB", value_parser = parse_memory)]
     memory_mib: Option<u32>,
 }
 
@@ -45,6 +45,11 @@ pub enum InvalidMachines {
     NeedsQemu(&'static str),
     #[error("an arm64 machine needs --bare, and then the package of 'make package ARCH=arm64'")]
     NeedsBare,
+}
+
+fn parse_memory(text: &str) -> Result<u32, &'static str> {
+    let mib = text.parse().ok().filter(|mib| (256..=1_048_576).contains(mib));
+    mib.ok_or("give a number of MiB from 256 to 1048576, such as 2048")
 }
 
 impl Machines {

@@ -1,4 +1,4 @@
-//! The annotations by which users configure how a Deployment heals.
+//! The annotations by which users configure how workloads heal.
 
 use serde_json::Value;
 
@@ -8,6 +8,8 @@ use crate::typed::Deployment;
 pub const REBALANCE: &str = "skein.dev/rebalance";
 /// `"true"` rolls a failed rollout back.
 pub const ROLLBACK: &str = "skein.dev/rollback-on-failure";
+/// `"false"` exempts pods from the longer wait for their node, and `"true"` gives it to any pod.
+pub const FAILOVER_DELAY: &str = "skein.dev/failover-delay";
 /// The condition of a Deployment whose rollout is about to be rolled back (`Unknown`), or has been (`True`).
 pub const ROLLED_BACK: &str = "RolledBack";
 
@@ -24,6 +26,13 @@ pub fn warnings(type_name: &str, object: &Value) -> Vec<String> {
             warnings.push(format!("annotation {name} must be \"true\" or \"false\": it counts as \"false\""));
         }
     }
+
+    if is_deployment && object["metadata"]["annotations"][crate::FENCING] == "true" {
+        warnings.push(format!(
+            "to fence a Deployment's pods, set annotation {} in its pod template",
+            crate::FENCING
+        ));
+    }
     warnings
 }
 
@@ -33,6 +42,16 @@ mod tests {
 
     use super::*;
     use crate::typed::StatefulSet;
+
+    #[test]
+    fn fencing_is_turned_on_in_the_template_of_a_deployment() {
+        let with = |value| json!({"metadata": {"annotations": {crate::FENCING: value}}});
+        let deployment = Deployment::KIND.type_name;
+
+        assert!(warnings(deployment, &with("true"))[0].contains("in its pod template"));
+        assert_eq!(warnings(deployment, &with("false")), [""; 0]);
+        assert_eq!(warnings(deployment, &json!({"spec": {"template": with("true")}})), [""; 0]);
+    }
 
     #[test]
     fn misplaced_and_invalid_annotations_are_reported() {

@@ -64,5 +64,5 @@ pub const KUBERNETES_VERSION: &str = "v1.35.0";
 /// This binary's CPU architecture, as Kubernetes and images name it.
 pub const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
-/// The annotation by which a pod, StatefulSet or Job opts out of fencing, with the value `false`.
+/// The annotation that turns fencing off (`false`) or on (`true`) for a pod, or for the pods of a workload.
 pub const FENCING: &str = "skein.dev/fencing";

@@ -175,7 +175,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
             ));
         }
     }
-    causes.extend(fencing("metadata", &object.0["metadata"]));
+    causes.extend(failover_settings("metadata", &object.0["metadata"]));
     for owner in object.list("/metadata/ownerReferences") {
         for field in ["apiVersion", "kind", "name", "uid"] {
             if owner[field].as_str().unwrap_or("").is_empty() {
@@ -187,14 +187,19 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
     causes
 }
 
-fn fencing(field: &str, metadata: &Value) -> Option<Cause> {
-    let value =
-        metadata["annotations"].get(crate::FENCING).filter(|value| *value != "true" && *value != "false")?;
-    Some(Cause::invalid(
-        &format!("{field}.annotations[{}]", crate::FENCING),
-        value,
-        "must be \"true\" or \"false\"",
-    ))
+fn failover_settings(field: &str, metadata: &Value) -> Vec<Cause> {
+    let mut causes = Vec::new();
+
+    for name in [crate::FENCING, crate::annotations::FAILOVER_DELAY] {
+        if let Some(value) = metadata["annotations"].get(name)
+            && value != "true"
+            && value != "false"
+        {
+            let at = format!("{field}.annotations[{name}]");
+            causes.push(Cause::invalid(&at, value, "must be \"true\" or \"false\""));
+        }
+    }
+    causes
 }
 
 pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {

@@ -4,7 +4,11 @@
 //! handed to the agent ([`Request`]), and its controller creates it in a later step if it still needs the same object.
 //! Until then it exists only in the leader's memory, so a change of leader can neither duplicate it nor let it run.
 
+pub(crate) mod availability;
 pub(crate) mod tickets;
+pub(crate) mod trial;
+
+use std::collections::BTreeSet;
 
 use api::kinds::Kind;
 use api::quota::Meter;
@@ -12,7 +16,7 @@ use api::typed::{
     Job, LimitRange, MutatingWebhookConfiguration, PersistentVolumeClaim, Pod, PodTemplateSpec, ReplicaSet,
     ResourceQuota,
 };
-use api::webhooks::{self, Action, Operation};
+use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, first_status, keys, limit_range};
 use raft_store::version;
 
@@ -29,14 +33,26 @@ const CHARGED: [&Kind; 4] = [Pod::KIND, PersistentVolumeClaim::KIND, Job::KIND, 
 
 /// The object to create in this step, which the caller must do. `None` if it has to wait or was refused, as recorded
 /// in the step's notes.
-pub(crate) fn admit(
-    cx: &Context<'_>,
-    owner: &Cached,
-    mut new: NewObject,
-    step: &mut Step,
-) -> Option<NewObject> {
+pub(crate) fn admit(cx: &Context<'_>, owner: &Cached, new: NewObject, step: &mut Step) -> Option<NewObject> {
+    let Reviewed { new, ticket } = review(cx, owner, new, step)?;
+    if !charge(cx, new.kind, &new.object, step) {
+        return None;
+    }
+
+    step.admission.redeemed.extend(ticket);
+    Some(new)
+}
+
+/// An object that has passed every check except the quotas.
+struct Reviewed {
+    new: NewObject,
+    /// The approval of the webhooks, if any matched.
+    ticket: Option<u64>,
+}
+
+fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step) -> Option<Reviewed> {
     if cx.version < version::EXTENSIONS {
-        return Some(new);
+        return Some(Reviewed { new, ticket: None });
     }
     if step.admission.is_stalled {
         return None;
@@ -47,9 +63,14 @@ pub(crate) fn admit(
         ranges().for_each(|range| limit_range::set_defaults(range, &mut new.object));
     }
     let mut ticket = None;
-    if !cx.is_simulation && is_matched(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
-        let (id, admitted) = cx.tickets.redeem(cx, owner, &new, step)?;
-        (ticket, new) = (Some(id), admitted);
+    if is_matched(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
+        if !cx.is_simulation {
+            let (id, admitted) = cx.tickets.redeem(cx, owner, &new, step)?;
+            (ticket, new) = (Some(id), admitted);
+        } else if let Some(why) = availability::refusal(cx, new.kind, &new.object, &BTreeSet::new()) {
+            step.admission.refuse(namespace, why);
+            return None;
+        }
     }
     if before.is_some_and(|before| before != new.object) {
         reset_status(&mut new.object);
@@ -63,9 +84,7 @@ pub(crate) fn admit(
         step.admission.refuse(namespace, message);
         return None;
     }
-    let is_charged = charge(cx, new.kind, &new.object, step);
-    step.admission.redeemed.extend(ticket.filter(|_| is_charged));
-    is_charged.then_some(new)
+    Some(Reviewed { new, ticket })
 }
 
 /// Whether a mutating webhook may change the pods of this template.
@@ -82,13 +101,24 @@ fn is_matched(
     kind: &'static Kind,
     object: &Object,
 ) -> bool {
-    let action = Action { operation: Operation::Create, kind, subresource: "", equivalents: &[] };
     let configurations = configurations.iter().flat_map(|kind| cx.cache.of_kind(kind));
-    configurations.flat_map(|(_, cached)| webhooks::of(&cached.object)).any(|webhook| {
-        let namespace = cx.cached(&namespace_key(namespace)).map(|cached| &cached.object);
-        action.version_for(webhook).is_some()
-            && webhooks::selects(webhook, kind, namespace, [Some(object), None])
-    })
+    let mut all = configurations.flat_map(|(_, cached)| webhooks::of(&cached.object));
+
+    all.any(|webhook| matches(cx, webhook, namespace, kind, object))
+}
+
+/// Whether a webhook's rules and selectors match the creation of this object.
+fn matches(
+    cx: &Context<'_>,
+    webhook: Webhook<'_>,
+    namespace: &str,
+    kind: &'static Kind,
+    object: &Object,
+) -> bool {
+    let action = Action { operation: Operation::Create, kind, subresource: "", equivalents: &[] };
+    let namespace = cx.cached(&namespace_key(namespace)).map(|cached| &cached.object);
+
+    action.version_for(webhook).is_some() && webhooks::selects(webhook, kind, namespace, [Some(object), None])
 }
 
 /// Recomputes a pod's initial status. A pod that already has a node keeps its conditions, and so stays scheduled.

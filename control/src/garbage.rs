@@ -14,6 +14,7 @@ use api::typed::{
 };
 
 use super::cache::{Cached, owner_uids};
+use super::fencing::policy;
 use super::job::tracking;
 use super::key::{ObjectKey, Uid};
 use super::step::{Context, Step};
@@ -37,7 +38,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     {
         // An object with another live owner is not deleted. It only loses its reference to this one.
         step.read(owner_key.clone());
-        step.put(key.clone(), cached.kind, without_owner(&cached.object, owner.object.uid()));
+        step.put(key.clone(), cached.kind, without_owner(cx, cached, owner));
     }
     step
 }
@@ -59,9 +60,14 @@ fn non_matching_controller<'a>(
     (!selector.matches(object.labels())).then_some((key, owner))
 }
 
-fn without_owner(object: &Object, uid: &str) -> Object {
-    let mut released = object.clone();
-    released.edit_meta().owner_references().retain(|owner| owner.uid() != uid).omit_if_empty();
+fn without_owner(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> Object {
+    let uid = owner.object.uid();
+    let mut released = dependent.object.clone();
+    released.edit_meta().owner_references().retain(|reference| reference.uid() != uid).omit_if_empty();
+
+    if policy::inherits_fencing(cx, dependent, owner) {
+        released.set_annotation(api::FENCING, "true");
+    }
     released
 }
 
@@ -151,7 +157,7 @@ fn orphan(cx: &Context<'_>, owner: &Cached, step: &mut Step) -> bool {
         if !step.has_capacity() {
             return false;
         }
-        step.put(key.clone(), dependent.kind, without_owner(&dependent.object, owner.object.uid()));
+        step.put(key.clone(), dependent.kind, without_owner(cx, dependent, owner));
     }
     true
 }

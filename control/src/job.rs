@@ -7,6 +7,7 @@ mod indexed;
 pub mod markers;
 mod outcome;
 mod policy;
+pub mod replacement;
 pub mod retries;
 pub mod tracking;
 
@@ -136,7 +137,7 @@ fn advance(
         return None;
     }
     delete_active(cx, pods, pods.surplus, CountAs::Uncounted, step);
-    let waits_for_termination = awaits_termination(object);
+    let waits_for_termination = awaits_termination(object) || pods.has_stopping_fenced_pod;
     let missing = desired_active(object, pods) - pods.active.len() as i64;
     let missing =
         if waits_for_termination && missing > 0 { (missing - pods.terminating).max(0) } else { missing };

@@ -33,6 +33,7 @@ pub mod health;
 mod ingresses;
 mod job;
 mod key;
+mod lost_pods;
 mod namespace;
 mod node;
 mod nodes;
@@ -45,6 +46,7 @@ mod queue;
 pub mod quota;
 pub mod rebalance;
 mod removal;
+pub mod replacement;
 mod replica_set;
 mod revisions;
 mod scheduler;
@@ -279,7 +281,7 @@ impl Control {
         let cx = Context { tickets: self.admissions.of(work), ..self.context(view, now) };
         match work {
             Work::Quota(namespace) => quota::reconcile(&cx, namespace),
-            Work::Node(name) => nodes::reconcile(&cx, name),
+            Work::Node(name) => nodes::reconcile(&cx, name, replacement::permits_eviction),
             Work::Deployment(key) => vec![deployment::reconcile(&cx, key)],
             Work::ReplicaSet(key) => vec![replica_set::reconcile(&cx, key)],
             Work::StatefulSet(key) => vec![stateful_set::reconcile(&cx, key)],

@@ -32,6 +32,9 @@ const DEFAULT_TOLERATION_SECONDS: i64 = 300;
 /// While too many agents are down at once, eviction is paused and checked again at this interval.
 const PAUSE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
+/// Decides whether a pod may be evicted now. It consults the pods' controllers, which depend on this module.
+pub type EvictionCheck = fn(&Context<'_>, PodRef<'_>, &mut Step) -> bool;
+
 pub fn key(node: &str) -> ObjectKey {
     ObjectKey::new(Node::KIND, "", node)
 }
@@ -108,7 +111,13 @@ pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step
 
 /// Evicts a pod from a node whose agent is down, once the pod's toleration ends. It stays terminating until the agent returns or the
 /// node dies.
-fn evict(cx: &Context<'_>, node: &Cached, (key, cached, pod): PodRef<'_>, is_paused: bool) -> Option<Step> {
+fn evict(
+    cx: &Context<'_>,
+    node: &Cached,
+    (key, cached, pod): PodRef<'_>,
+    is_paused: bool,
+    may_evict: EvictionCheck,
+) -> Option<Step> {
     let mut step = Step::default();
     let since = health::unreachable_since(&node.object).unwrap_or(cx.now.wall);
     // A pod that has not started has no work to continue.
@@ -117,6 +126,7 @@ fn evict(cx: &Context<'_>, node: &Cached, (key, cached, pod): PodRef<'_>, is_pau
     match () {
         () if due > cx.now.wall => step.wake_at(due),
         () if is_paused => step.wake_at(cx.now.wall.checked_add(PAUSE_INTERVAL).ok()?),
+        () if !may_evict(cx, (key, cached, pod), &mut step) => {}
         () => {
             removal::remove(cx, key, &taints::disrupted(cx, cached), &mut step);
             step.read(self::key(&pod.node));
@@ -148,7 +158,7 @@ fn tolerated_seconds(pod: &Object) -> Option<i64> {
 }
 
 /// Applies a healthy node's taints, or the failover decision for each pod on an unreachable node.
-pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
+pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<Step> {
     let (node, health) = (cx.cached(&key(name)), health(cx.cache, name));
     if health == Health::Healthy {
         return node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
@@ -188,8 +198,8 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
             }
             (Decision::Stay(Reason::Other), Some(node)) if is_replaced && pod.is_active() => {
                 // An exclusive pod is not replaced while it terminates, so it is left running.
-                return evict(cx, node, pod_ref, is_paused)
-                    .filter(|_| !policy::is_exclusive(cx.cache, &cached.object));
+                return evict(cx, node, pod_ref, is_paused, may_evict)
+                    .filter(|_| !policy::is_exclusive(cx, &cached.object));
             }
             (Decision::Wait(due, _), Some(_)) => step.wake_at(due),
             (_, Some(_)) => {}
@@ -212,7 +222,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str) -> Vec<Step> {
 }
 
 /// The node rewrites the pod's status when it returns.
-fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: String, step: &mut Step) {
+pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: String, step: &mut Step) {
     let mut updated = cached.object.clone();
     for name in ["Ready", "ContainersReady"] {
         let condition = Condition { name, status: False, reason: "NodeLost", message: &message };

@@ -205,6 +205,10 @@ pub fn on_change(
             let failing = owners.filter(|(_, owner)| conditions::is_true(&owner.object, REPLICA_FAILURE));
             queue.extend(failing.filter_map(|(key, cached)| controller(key, cached)));
         }
+        // Its settings decide whether, and for how long, its pods wait for their nodes.
+        CronJob::ID | Deployment::ID if failover_settings(before) != failover_settings(after) => {
+            on_unreachable_nodes(cache, queue);
+        }
         // Its selector can change, so it may have pods to release.
         ReplicationController::ID if before.map(selector) != after.map(selector) => {
             let pods = cache.dependents(cached.object.uid());
@@ -226,6 +230,13 @@ pub fn on_change(
         queue.extend(dependents.map(|(key, _)| Work::Collect(key.clone())));
     }
     queue_terminating_namespace(cache, &cached.object, queue);
+}
+
+fn failover_settings(workload: Option<&Cached>) -> Option<(i64, [Option<&str>; 2])> {
+    let object = &workload?.object;
+    let annotations = [api::FENCING, api::annotations::FAILOVER_DELAY].map(|name| object.annotation(name));
+
+    Some((object.generation(), annotations))
 }
 
 fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue) {

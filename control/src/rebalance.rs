@@ -2,15 +2,17 @@
 //! whole cluster.
 //!
 //! [`settling`] decides which nodes may receive pods, [`eligibility`] which Deployments may move, [`choice`]
-//! picks the next move, and [`moving`] carries it out. A move is recorded in its new pod, so a new leader
-//! continues it. Everything else is kept in memory, and a new leader waits the full time again.
+//! picks the next move, and [`moving`] carries it out. Moves that make [`room`] for a pending pod come first. A move
+//! is recorded in its new pod, so a new leader continues it. Everything else is kept in memory, and a new leader
+//! waits the full time again.
 
 mod choice;
 mod eligibility;
 pub(crate) mod moving;
+mod room;
 mod settling;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::network::ClusterNetwork;
 use api::skein_v1::{PlannedMove, RebalancePlan, RebalancingSetting, SkippedDeployment};
@@ -19,9 +21,11 @@ use jiff::SignedDuration;
 use raft_store::{Change, View, version};
 
 use crate::Control;
+use crate::cache::Cached;
 use crate::key::ObjectKey;
 use crate::step::{Context, Now, Step};
-use choice::{Balance, Goal};
+use choice::{Balance, Choice, Goal};
+use eligibility::{Purpose, Skipped};
 use moving::{Move, Progress, Watched};
 use settling::Settling;
 
@@ -36,6 +40,9 @@ pub const DEFAULT: RebalancingSetting = RebalancingSetting { enabled: true, afte
 const MOVE_INTERVAL_MS: u64 = 1_000;
 /// Milliseconds between checks of Deployments that cannot move yet.
 const RETRY_MS: u64 = 30_000;
+/// Milliseconds between searches for room for stranded pods. A node must also be healthy for this long to receive pods
+/// for that purpose. It is short, because a workload is down in the meantime.
+const ROOM_INTERVAL_MS: u64 = 10_000;
 /// How often a ReplicaSet's new pod may disappear before the set is left alone.
 const MAX_ATTEMPTS: u32 = 5;
 
@@ -55,6 +62,10 @@ pub(crate) struct Rebalancer {
     not_before: u64,
     /// The move that was in progress at the last reconciliation.
     watched: Option<Watched>,
+    /// When to search for room again. Set while pods are stranded.
+    next_search: Option<u64>,
+    /// The nodes on which the last search found room being freed.
+    reserved: Vec<String>,
 }
 
 impl Rebalancer {
@@ -66,8 +77,12 @@ impl Rebalancer {
             self.settling.reconsider_all();
             return true;
         }
-        ObjectKey::parse(change.key()).is_some_and(|(_, kind)| kind == Node::KIND)
-            && self.settling.observe(change)
+
+        match ObjectKey::parse(change.key()).map(|(_, kind)| kind.id()) {
+            Some(Node::ID) => self.settling.observe(change),
+            Some(Pod::ID) => self.next_search.is_none() && may_be_unschedulable(change),
+            _ => false,
+        }
     }
 
     pub fn reconcile(&mut self, cx: &Context<'_>) -> Step {
@@ -107,30 +122,28 @@ impl Rebalancer {
     fn start(&mut self, cx: &Context<'_>, step: &mut Step) -> Option<u64> {
         let (setting, is_requested) = (setting(cx.view), cx.view.get(REQUEST.as_bytes()).is_some());
         let delay_ms = setting.after_seconds.saturating_mul(1_000);
-        let targets = match () {
-            () if is_requested => all_targets(cx),
-            () if setting.enabled => self.settling.targets(cx.now.millis, delay_ms),
-            () => return None,
-        };
-        let mut is_deferred = cx.eviction_paused;
-        if !targets.is_empty() && !cx.eviction_paused {
-            let (mut movable, skipped) = eligibility::survey(cx);
-            movable
-                .retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
-            let balance = Balance::read(cx, &targets);
+        if !is_requested && !setting.enabled {
+            self.next_search = None;
+            return None;
+        }
+        if let Some(choice) = self.search_room(cx, is_requested, delay_ms) {
+            return self.begin(cx, &choice, step);
+        }
+
+        let targets =
+            if is_requested { all_targets(cx) } else { self.settling.targets(cx.now.millis, delay_ms) };
+        let mut receivers = targets.clone();
+        receivers.retain(|node| !self.reserved.contains(node));
+
+        let mut is_deferred = cx.eviction_paused || receivers.len() < targets.len();
+        if !receivers.is_empty() && !cx.eviction_paused {
+            let (movable, skipped) = self.survey(cx, Purpose::Balance);
+            let balance = Balance::read(cx, &receivers);
             let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
             if let Some(choice) = options.find_map(|(goal, set)| balance.choose(cx, set, goal)) {
-                moving::start(cx, &choice, step);
-                let attempts = self.attempts.entry(choice.set.object.uid().into()).or_default();
-                match (&step.admission.refusal, step.admission.is_waiting) {
-                    (_, true) => {}
-                    // The other sets must not wait for this one's quota or webhook.
-                    (Some(_), false) => *attempts = MAX_ATTEMPTS,
-                    (None, false) => *attempts += 1,
-                }
-                return self.pause(cx, MOVE_INTERVAL_MS);
+                return self.begin(cx, &choice, step);
             }
-            is_deferred =
+            is_deferred |=
                 skipped.iter().any(|skip| skip.reason.is_temporary() && balance.is_uneven(cx, skip.set));
         }
         if is_requested {
@@ -140,14 +153,84 @@ impl Rebalancer {
         if self.settling.finish(&targets, cx.now.millis, delay_ms, is_deferred) {
             return self.pause(cx, RETRY_MS.min(delay_ms).max(MOVE_INTERVAL_MS));
         }
-        self.attempts.clear();
-        self.settling.next_settled(delay_ms)
+
+        // A failed move must not be repeated by every search for room.
+        if !targets.is_empty() || self.next_search.is_none() {
+            self.attempts.clear();
+        }
+        self.settling.next_settled(delay_ms).into_iter().chain(self.next_search).min()
+    }
+
+    /// The next move that makes room for a stranded pod.
+    fn search_room<'a>(
+        &mut self,
+        cx: &'a Context<'a>,
+        is_requested: bool,
+        delay_ms: u64,
+    ) -> Option<Choice<'a>> {
+        let now = cx.now.millis;
+        let stranded = room::stranded(cx);
+        if stranded.is_empty() {
+            self.next_search = None;
+            self.reserved.clear();
+            return None;
+        }
+        if !is_requested && self.next_search.is_some_and(|at| at > now) {
+            return None;
+        }
+
+        self.next_search = Some(now + ROOM_INTERVAL_MS);
+        if cx.eviction_paused {
+            return None;
+        }
+
+        let receivers = if is_requested {
+            all_targets(cx)
+        } else {
+            self.settling.settled(now, delay_ms.min(ROOM_INTERVAL_MS))
+        };
+        let (movable, _) = self.survey(cx, Purpose::Room);
+        let room = room::search(cx, &stranded, &movable, receivers);
+
+        self.reserved = room.reserved;
+        if room.next_move.is_some() {
+            self.next_search = Some(now);
+        }
+        room.next_move
+    }
+
+    /// Like [`eligibility::survey`], without the ReplicaSets whose moves have failed.
+    fn survey<'a>(&self, cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
+        let (mut movable, skipped) = eligibility::survey(cx, purpose);
+        movable.retain(|set| self.attempts.get(set.object.uid()).is_none_or(|count| *count < MAX_ATTEMPTS));
+
+        (movable, skipped)
+    }
+
+    /// Starts a move. Returns when to reconcile again.
+    fn begin(&mut self, cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) -> Option<u64> {
+        moving::start(cx, choice, step);
+
+        let attempts = self.attempts.entry(choice.set.object.uid().into()).or_default();
+        match (&step.admission.refusal, step.admission.is_waiting) {
+            (_, true) => {}
+            // The other sets must not wait for this one's quota or webhook.
+            (Some(_), false) => *attempts = MAX_ATTEMPTS,
+            (None, false) => *attempts += 1,
+        }
+        self.pause(cx, MOVE_INTERVAL_MS)
     }
 
     fn pause(&mut self, cx: &Context<'_>, millis: u64) -> Option<u64> {
         self.not_before = cx.now.millis + millis;
         Some(self.not_before)
     }
+}
+
+/// Searches the pod's text, which is much cheaper than decoding every changed pod.
+fn may_be_unschedulable(change: &Change) -> bool {
+    let text = change.after.as_ref().and_then(|entry| str::from_utf8(entry.value()).ok());
+    text.is_some_and(|text| text.contains("\"Unschedulable\""))
 }
 
 fn all_targets(cx: &Context<'_>) -> Vec<String> {
@@ -158,12 +241,15 @@ fn all_targets(cx: &Context<'_>) -> Vec<String> {
 /// The moves that a request would make now. Takes time proportional to the size of the cluster.
 pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let mut control = Control::new(view, 0, "", network);
+    let mut plan = RebalancePlan::default();
+    room::plan(&mut control, view, now, &mut plan);
+
     let (sets, mut balance) = {
         let cx = control.context(view, now);
-        let sets: Vec<ObjectKey> = eligibility::survey(&cx).0.into_iter().map(eligibility::key_of).collect();
+        let sets: Vec<ObjectKey> =
+            eligibility::survey(&cx, Purpose::Balance).0.into_iter().map(eligibility::key_of).collect();
         (sets, Balance::read(&cx, &all_targets(&cx)))
     };
-    let mut plan = RebalancePlan::default();
     for (goal, set) in Goal::ALL.iter().flat_map(|goal| sets.iter().map(move |set| (*goal, set))) {
         loop {
             let cx = control.context(view, now);
@@ -172,24 +258,38 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             balance.record(pod, &choice.target);
             let (key, mut moved, revision) = (key.clone(), cached.object.clone(), cached.revision);
             Pod::edit(&mut moved).spec().node_name().set(&choice.target);
-            plan.moves.push(PlannedMove {
-                namespace: moved.namespace().into(),
-                deployment: eligibility::owner(&cx, choice.set)
-                    .map_or("", |owner| owner.object.name())
-                    .into(),
-                pod: moved.name().into(),
-                from: pod.node.clone(),
-                to: choice.target,
-            });
+            plan.moves.push(planned_move(&cx, &choice));
             control.cache.put(key, Pod::KIND, moved, revision);
         }
     }
     let cx = control.context(view, now);
-    let skipped = eligibility::survey(&cx).1.into_iter().filter(|skip| balance.is_uneven(&cx, skip.set));
-    plan.skipped.extend(skipped.map(|skip| SkippedDeployment {
+    let (_, skipped) = eligibility::survey(&cx, Purpose::Balance);
+    let uneven = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
+    plan.skipped.extend(uneven.map(skipped_deployment));
+
+    // A Deployment is listed once, and not as skipped if it moves to make room.
+    let mut listed: BTreeSet<(String, String)> =
+        plan.moves.iter().map(|one| (one.namespace.clone(), one.deployment.clone())).collect();
+    plan.skipped.retain(|skip| listed.insert((skip.namespace.clone(), skip.deployment.clone())));
+    plan
+}
+
+fn planned_move(cx: &Context<'_>, choice: &Choice<'_>) -> PlannedMove {
+    let (_, pod, info) = choice.pod;
+
+    PlannedMove {
+        namespace: pod.object.namespace().into(),
+        deployment: eligibility::owner(cx, choice.set).map_or("", |owner| owner.object.name()).into(),
+        pod: pod.object.name().into(),
+        from: info.node.clone(),
+        to: choice.target.clone(),
+    }
+}
+
+fn skipped_deployment(skip: &Skipped<'_>) -> SkippedDeployment {
+    SkippedDeployment {
         namespace: skip.deployment.object.namespace().into(),
         deployment: skip.deployment.object.name().into(),
         reason: skip.reason.to_string(),
-    }));
-    plan
+    }
 }

@@ -77,7 +77,7 @@ fn grace_seconds(cx: &Context<'_>, cached: &Cached) -> i64 {
         () if pod.node.is_empty() => 0,
         () if pod.is_terminated() && grace > 0 => 1,
         // Without a grace period the object would disappear before its node has stopped the pod.
-        () if grace == 0 && !pod.is_terminated() && fencing::is_exclusive(cx.cache, object) => 1,
+        () if grace == 0 && !pod.is_terminated() && fencing::is_exclusive(cx, object) => 1,
         () => grace,
     }
 }

@@ -17,8 +17,9 @@ use super::key::ObjectKey;
 pub use super::nodes::is_serving;
 use super::pod::PodInfo;
 use super::rebalance::moving::Move;
+use super::step::admission::Obstacle;
 use super::step::{Context, Step};
-use super::{admission, garbage, nodes, pod_security, queue, removal, template};
+use super::{admission, fencing, garbage, lost_pods, nodes, pod_security, queue, removal, template};
 
 /// The maximum number of unscheduled pods of one owner, because even those use resources on every node. Further pods are created
 /// as these are scheduled. Tests use a lower limit.
@@ -136,24 +137,77 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 /// Creates or deletes as many pods as fit into the step. Returns how many were created or adopted.
 fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     let uid = set.object.uid();
-    let mut active: i64 = cx.cache.counts(uid).map(|(_, count)| count.active).sum();
-    for pod in nodes::pods_to_abandon(cx, uid) {
-        active -= i64::from(pod.2.is_active());
-        if step.has_capacity() {
-            nodes::abandon(cx, pod, step);
-        }
-    }
+    let active: i64 = cx.cache.counts(uid).map(|(_, count)| count.active).sum();
     let adopted = adopt(cx, set, step);
-    let missing = Workload::of(&set.object).spec().replicas() - active - adopted;
-    match missing {
-        1.. => adopted + create(cx, set, missing, step),
-        0 => adopted,
-        -1 if Move::of(cx, set).is_some() => adopted,
-        _ => {
-            delete_surplus(cx, set, missing.unsigned_abs() as usize, step);
-            adopted
+    let mut missing = Workload::of(&set.object).spec().replicas() - active - adopted;
+
+    let allowance = unscheduled_allowance(cx, uid);
+    let mut created = 0;
+    for pod @ (_, _, info) in nodes::pods_to_abandon(cx, uid) {
+        if !step.has_capacity() {
+            break;
+        }
+        if missing < 0 || !lost_pods::may_return(cx, info) {
+            nodes::abandon(cx, pod, step);
+            missing += i64::from(info.is_active());
+        } else if created < allowance {
+            match replace(cx, set, pod, step) {
+                Ok(()) => created += 1,
+                Err(obstacle) => lost_pods::keep(cx, pod, obstacle, step),
+            }
         }
     }
+
+    match missing {
+        1.. => {
+            let wanted = missing - stopping_fenced_pods(cx, uid);
+            created += create(cx, set, wanted.min(allowance - created), step);
+        }
+        0 => {}
+        -1 if Move::of(cx, set).is_some() => {}
+        _ => delete_surplus(cx, set, missing.unsigned_abs() as usize, step),
+    }
+
+    if created > 0 {
+        step.read_namespace(set.object.namespace());
+    }
+    adopted + created
+}
+
+/// Abandons a lost pod and creates its replacement, or does neither.
+fn replace(cx: &Context<'_>, set: &Cached, pod: PodRef<'_>, step: &mut Step) -> Result<(), Obstacle> {
+    if let Some(rejection) = template_rejection(cx, set) {
+        return Err(Obstacle::Refused(rejection));
+    }
+    if step.admission.is_stalled || !cx.is_namespace_active(set.object.namespace()) {
+        return Err(step.admission.obstacle());
+    }
+
+    // The deletion comes first, so that the quotas count it in the replacement's favor.
+    let checkpoint = step.checkpoint();
+    nodes::abandon(cx, pod, step);
+    if create_pod(cx, set, step) {
+        return Ok(());
+    }
+
+    step.roll_back(checkpoint);
+    Err(step.admission.obstacle())
+}
+
+/// The fenced pods that are being deleted and may still run. Each keeps its place until it has stopped.
+fn stopping_fenced_pods(cx: &Context<'_>, uid: &str) -> i64 {
+    if cx.cache.counts(uid).all(|(_, count)| count.terminating == 0) {
+        return 0;
+    }
+
+    let stopping = cx.cache.pods_of(uid).filter(|(_, cached, pod)| {
+        pod.deleting
+            && !pod.is_terminated()
+            && !fencing::is_force_deleted(&cached.object)
+            && fencing::is_exclusive(cx, &cached.object)
+            && !nodes::should_abandon(cx, cached)
+    });
+    stopping.count() as i64
 }
 
 /// Adopts matching pods that have no controller.
@@ -170,24 +224,28 @@ fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
     adopted
 }
 
-fn create(cx: &Context<'_>, set: &Cached, missing: i64, step: &mut Step) -> i64 {
+fn create(cx: &Context<'_>, set: &Cached, count: i64, step: &mut Step) -> i64 {
     if !cx.is_namespace_active(set.object.namespace()) || template_rejection(cx, set).is_some() {
         return 0;
     }
+
     let mut created = 0;
-    for _ in 0..missing.min(unscheduled_allowance(cx, set.object.uid())) {
+    for _ in 0..count {
         if !step.has_capacity() || step.admission.is_stalled {
             break;
         }
-        let Some(pod) = admission::admit(cx, set, template::pod(cx, set), step) else { continue };
-        step.record_pod((set.kind, &set.object), "SuccessfulCreate", "Created", &pod.object);
-        step.put(pod.key, pod.kind, pod.object);
-        created += 1;
-    }
-    if created > 0 {
-        step.read_namespace(set.object.namespace());
+        created += i64::from(create_pod(cx, set, step));
     }
     created
+}
+
+/// Returns whether the pod was admitted.
+fn create_pod(cx: &Context<'_>, set: &Cached, step: &mut Step) -> bool {
+    let Some(pod) = admission::admit(cx, set, template::pod(cx, set), step) else { return false };
+
+    step.record_pod((set.kind, &set.object), "SuccessfulCreate", "Created", &pod.object);
+    step.put(pod.key, pod.kind, pod.object);
+    true
 }
 
 fn delete_surplus(cx: &Context<'_>, set: &Cached, surplus: usize, step: &mut Step) {
@@ -253,10 +311,11 @@ fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created: i64) -> Po
     let min_ready_seconds = ReplicaSet::of(&set.object).spec().min_ready_seconds();
     let mut counts = count_pods(cx, set.object.uid(), min_ready_seconds);
     counts.active += created;
-    for (key, _) in &step.writes {
+    for (key, write) in &step.writes {
         let Some(pod) = cx.cached(key).and_then(|cached| cached.pod.as_ref()) else { continue };
         let is_controlled = pod.controller.as_ref().is_some_and(|uid| uid.as_str() == set.object.uid());
-        if !is_controlled || !pod.is_active() {
+        let is_removed = write.object.as_ref().is_none_or(|(_, pod)| pod.is_deleting());
+        if !is_controlled || !pod.is_active() || !is_removed {
             continue;
         }
         counts.active -= 1;

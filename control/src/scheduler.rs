@@ -7,6 +7,7 @@
 mod addresses;
 mod affinity;
 mod claims;
+mod clearance;
 pub mod filter;
 mod nominations;
 mod preemption;
@@ -32,6 +33,7 @@ use super::step::{Context, Step};
 use super::volumes::binding::Binding;
 use affinity::{PlacedRules, PodRules};
 use claims::Claims;
+pub use clearance::{Clearance, clearance};
 pub use filter::{NodeInfo, pinned_node};
 use preemption::Preemptions;
 pub use relocation::{better_node, relocation_obstacle};

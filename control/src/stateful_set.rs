@@ -5,6 +5,7 @@
 
 mod claims;
 mod order;
+mod replacement;
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,9 @@ use super::replica_set::{
     MIN_READY_SECONDS, set_replica_failure, unscheduled_allowance, unscheduled_limit_message,
 };
 use super::revisions::{self, History};
+use super::step::admission::Obstacle;
 use super::step::{Context, Step};
+use super::template::NewObject;
 use super::{admission, garbage, nodes, pod_security, queue, removal, template};
 use order::{Action, Rules, Slot, State};
 
@@ -44,10 +47,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         return step;
     }
     let mut object = set.object.clone();
-    let history = History::read(cx, set, &mut object);
-    let pods = cx.cache.pods_of(set.object.uid());
-    let pods = pods.filter_map(|pod| Some((ordinal(set, pod.1.object.name())?, pod))).collect();
-    let reconciler = Reconciler { cx, set, history, pods };
+    let reconciler = Reconciler::new(cx, set, &mut object);
     let failure = reconciler.advance(&mut step);
     reconciler.history.write(cx, |label| reconciler.uses(label), &mut step);
     reconciler.write_status(&mut object, &mut step);
@@ -57,6 +57,16 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     }
     step.put_changed(key, set, object);
     step
+}
+
+/// Succeeds if the set would recreate this pod after its deletion, or no longer needs it.
+pub fn check_replacement(
+    cx: &Context<'_>,
+    set: &Cached,
+    pod: &Object,
+    step: &mut Step,
+) -> Result<(), Obstacle> {
+    Reconciler::new(cx, set, &mut set.object.clone()).check_replacement(pod, step)
 }
 
 /// The ordinal in the name of a set's pod.
@@ -71,6 +81,15 @@ fn revision(pod: &Cached) -> &str {
 }
 
 impl<'a> Reconciler<'a> {
+    /// `updated` is the set as it will be written.
+    fn new(cx: &'a Context<'a>, set: &'a Cached, updated: &mut Object) -> Reconciler<'a> {
+        let history = History::read(cx, set, updated);
+        let pods = cx.cache.pods_of(set.object.uid());
+        let pods = pods.filter_map(|pod| Some((ordinal(set, pod.1.object.name())?, pod))).collect();
+
+        Reconciler { cx, set, history, pods }
+    }
+
     fn spec(&self) -> StatefulSetSpec<'a> {
         StatefulSet::of(&self.set.object).spec()
     }
@@ -101,11 +120,7 @@ impl<'a> Reconciler<'a> {
 
     /// Creates and deletes pods. Returns why a pod cannot be created, unless it only has to wait.
     fn advance(&self, step: &mut Step) -> Option<String> {
-        for pod in nodes::pods_to_abandon(self.cx, self.set.object.uid()) {
-            if step.has_capacity() {
-                nodes::abandon(self.cx, pod, step);
-            }
-        }
+        self.abandon_lost_pods(step);
         self.adopt(step);
         // Abandoning or adopting pods changes the pod list, so the rest waits for the next step.
         if !step.writes.is_empty() {
@@ -183,13 +198,22 @@ impl<'a> Reconciler<'a> {
             let is_stale = is_rolling && pod.is_some_and(|pod| revision(pod.1) != self.target(ordinal));
             Slot {
                 ordinal,
-                state: pod.map_or(State::Absent, |pod| self.state(pod, step)),
+                state: pod.map_or(State::Absent, |pod| self.order_state(pod, step)),
                 is_desired: self.is_desired(ordinal),
                 is_stale,
                 may_update: is_stale && self.target(ordinal) == self.history.current(),
             }
         };
         ordinals.into_iter().map(&mut slot).collect()
+    }
+
+    /// Like [`Reconciler::state`], but tells apart a lost pod that only waits for its turn or for admission.
+    fn order_state(&self, pod: &PodRef<'_>, step: &mut Step) -> State {
+        if pod.2.is_active() && nodes::should_abandon(self.cx, pod.1) {
+            State::Lost
+        } else {
+            self.state(pod, step)
+        }
     }
 
     fn state(&self, (_, cached, pod): &PodRef<'_>, step: &mut Step) -> State {
@@ -263,13 +287,17 @@ impl<'a> Reconciler<'a> {
         if !self.cx.is_namespace_active(namespace) || !claims::create(self.cx, self.set, &name, step) {
             return Err(None);
         }
-        let prefix = format!("{}-", self.set.object.name());
-        let new = template::named_pod(self.cx, self.set, PodTemplateSpec::new(&template), &prefix, &name);
+        let new = self.new_pod(PodTemplateSpec::new(&template), &name);
         let new = admission::admit(self.cx, self.set, new, step).ok_or(None)?;
         self.record_event("SuccessfulCreate", "create", &name, step);
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);
         Ok(())
+    }
+
+    fn new_pod(&self, template: PodTemplateSpec<'_>, name: &str) -> NewObject {
+        let prefix = format!("{}-", self.set.object.name());
+        template::named_pod(self.cx, self.set, template, &prefix, name)
     }
 
     /// Whether a revision has pods, or is the one before an update.

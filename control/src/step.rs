@@ -163,7 +163,26 @@ pub struct Step {
     pub admission: Notes,
 }
 
+/// The extent of a step's writes and events at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Checkpoint {
+    writes: usize,
+    write_size: usize,
+    events: usize,
+}
+
 impl Step {
+    pub fn checkpoint(&self) -> Checkpoint {
+        Checkpoint { writes: self.writes.len(), write_size: self.write_size, events: self.events.len() }
+    }
+
+    /// Discards the writes and events that were added since the checkpoint. No quota may have been charged since then.
+    pub fn roll_back(&mut self, checkpoint: Checkpoint) {
+        self.writes.truncate(checkpoint.writes);
+        self.write_size = checkpoint.write_size;
+        self.events.truncate(checkpoint.events);
+    }
+
     pub fn put(&mut self, key: ObjectKey, kind: &'static Kind, object: Object) {
         let value = Value::from(object.to_vec());
         self.write(key, Some((kind, object)), Some(value));

@@ -91,7 +91,7 @@ pub(super) fn template(spec: &Value) -> Vec<Cause> {
 
 fn template_at(path: &str, template: &Value) -> Vec<Cause> {
     let mut causes = super::labels(&format!("{path}.labels"), template["metadata"].get("labels"));
-    causes.extend(super::fencing(&format!("{path}.metadata"), &template["metadata"]));
+    causes.extend(super::failover_settings(&format!("{path}.metadata"), &template["metadata"]));
     causes.extend(pod::check_spec(&format!("{path}.spec"), &template["spec"]));
     causes
 }

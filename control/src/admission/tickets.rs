@@ -41,13 +41,15 @@ impl Tickets {
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
         let own = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
         let mut admitted = own().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
-        if let Some((id, object)) = admitted.find(|(_, object)| cx.cached(&key(object)).is_none()) {
+        // A StatefulSet's replacement is admitted while the old pod still has its name.
+        let is_usable = |object: &Object| key(object) == new.key || cx.cached(&key(object)).is_none();
+        if let Some((id, object)) = admitted.find(|(_, object)| is_usable(object)) {
             notes.matched.push(id);
             return Some((id, NewObject { key: key(object), kind: new.kind, object: object.clone() }));
         }
         let pending = own().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
         let has_admitted = unmatched().any(|(_, ticket)| ticket.admitted.is_some());
-        let refusal = self.refusal.as_ref().filter(|refusal| refusal.owner == version);
+        let refusal = self.refusals.get(&version);
         let current = self.by_id.values().filter(|ticket| ticket.owner == version);
         let in_flight = current.filter(|ticket| ticket.admitted.is_none()).count() + notes.requests.len();
         let wait_ms = refusal.map_or(0, |refusal| refusal.retry_at.saturating_sub(cx.now.millis));
@@ -144,21 +146,17 @@ impl Admissions {
         let ticket = tickets.by_id.remove(&id)?;
         match result {
             Ok(object) => {
+                tickets.refusals.retain(|owner, refusal| *owner != ticket.owner || refusal.retry_at > now_ms);
                 tickets.by_id.insert(id, Ticket { admitted: Some((object, now_ms + VALID_MS)), ..ticket });
-                tickets.refusal.take_if(|refusal| refusal.retry_at <= now_ms);
             }
-            Err(message) => match tickets.refusal.as_ref().filter(|refusal| refusal.owner == ticket.owner) {
+            Err(message) => match tickets.refusals.get(&ticket.owner) {
                 // Another object of the same attempt.
                 Some(refusal) if refusal.retry_at > now_ms => {}
                 last => {
                     let backoff_ms =
                         last.map_or(FIRST_BACKOFF_MS, |last| (2 * last.backoff_ms).min(MAX_BACKOFF_MS));
-                    tickets.refusal = Some(Refusal {
-                        message,
-                        owner: ticket.owner,
-                        backoff_ms,
-                        retry_at: now_ms + backoff_ms,
-                    });
+                    let refusal = Refusal { message, backoff_ms, retry_at: now_ms + backoff_ms };
+                    tickets.refusals.insert(ticket.owner, refusal);
                 }
             },
         }
@@ -171,9 +169,14 @@ impl Admissions {
                 .by_id
                 .retain(|_, ticket| ticket.admitted.as_ref().is_none_or(|(_, until)| *until > now_ms));
             let is_idle = tickets.by_id.is_empty();
-            tickets.refusal.take_if(|refusal| is_idle && refusal.retry_at + MAX_BACKOFF_MS < now_ms);
-            !is_idle || tickets.refusal.is_some() || tickets.reported.is_some()
+            tickets.refusals.retain(|_, refusal| !is_idle || refusal.retry_at + MAX_BACKOFF_MS >= now_ms);
+            !is_idle || !tickets.refusals.is_empty() || tickets.reported.is_some()
         });
+    }
+
+    /// Queues all work that was refused without calling a webhook.
+    pub fn retry_refused(&mut self, queue: &mut Queue) {
+        queue.extend(std::mem::take(&mut self.limited).into_values().flatten());
     }
 
     /// Queues the work that may be decided differently after this object has changed.

@@ -8,17 +8,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::kinds::Kind;
-use api::typed::{Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodPhase, StatefulSet};
+use api::typed::{
+    CronJob, Deployment, Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodPhase, ReplicaSet,
+    StatefulSet,
+};
 use api::{Object, keys};
-use raft_store::{Revision, View, version};
+use raft_store::{Revision, Version, View, version};
 
 use super::policy::{self, Objects};
 use super::{Record, is_force_deleted};
 use crate::health::Health;
 
 /// The kinds that [`policy`] reads, apart from pods.
-pub const INPUTS: [&Kind; 5] =
-    [Node::KIND, Job::KIND, StatefulSet::KIND, PersistentVolumeClaim::KIND, PersistentVolume::KIND];
+pub const INPUTS: [&Kind; 8] = [
+    Node::KIND,
+    CronJob::KIND,
+    Job::KIND,
+    Deployment::KIND,
+    ReplicaSet::KIND,
+    StatefulSet::KIND,
+    PersistentVolumeClaim::KIND,
+    PersistentVolume::KIND,
+];
 
 /// A write of the node's own Node object, valid only if that is still at `revision`.
 #[derive(Debug, Clone)]
@@ -31,7 +42,7 @@ pub struct RecordUpdate {
 /// A pod that is bound to this node.
 struct LocalPod {
     uid: String,
-    /// The object, if the pod has not terminated and its controller can make it exclusive.
+    /// The object, if the pod has not terminated and can be exclusive.
     candidate: Option<Object>,
 }
 
@@ -41,8 +52,8 @@ pub struct Leases {
     last_revision: Option<Revision>,
     /// By store key.
     pods: BTreeMap<Vec<u8>, LocalPod>,
-    /// The record that the node should publish, and whether it was computed for an armed guard in a cluster with fencing.
-    desired: (Record, (bool, bool)),
+    /// The record that the node should publish, whether it was computed for an armed guard, and at which cluster version.
+    desired: (Record, (bool, Version)),
     /// Records that were proposed at this revision of the Node. Any of them may still be committed.
     proposed: (Revision, Vec<Record>),
     deadlines: BTreeMap<String, u64>,
@@ -144,14 +155,14 @@ impl Leases {
     fn update_desired(&mut self, view: &View, can_guard: bool) {
         let is_supported = view.version() >= version::FENCING;
         let is_armed = can_guard && is_supported;
-        if !self.read_changes(view) && self.desired.1 == (is_armed, is_supported) {
+        if !self.read_changes(view) && self.desired.1 == (is_armed, view.version()) {
             return;
         }
         let candidates = self.pods.values().filter_map(|pod| pod.candidate.as_ref());
         let exclusive = candidates.filter(|pod| policy::is_exclusive(view, pod));
         let entries =
             exclusive.map(|pod| (Record::entry(pod), policy::lease(view, pod).filter(|_| is_armed)));
-        self.desired = (Record(entries.collect()), (is_armed, is_supported));
+        self.desired = (Record(entries.collect()), (is_armed, view.version()));
     }
 
     /// Updates the node's pods. Returns whether they, or another input of the policy, have changed.

@@ -1,31 +1,39 @@
-//! Determines which pods must run at most once, which cannot run on another node, and which get a lease.
+//! Determines which pods must run at most once, which cannot run on another node, which lose something by moving,
+//! and which get a lease.
 //!
 //! The leader and the nodes apply the same rules, each to its own copy of the objects. Node health plays no
 //! part.
 
+mod owners;
+mod storage;
+
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
+use api::annotations::FAILOVER_DELAY;
 use api::kinds::Kind;
 use api::typed::{
-    Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodReplacementPolicy, StatefulSet, Taint,
-    Workload,
+    CronJob, Job, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodReplacementPolicy, ReplicaSet,
+    StatefulSet, Taint, Workload,
 };
 use api::{Object, containers, keys};
-use raft_store::View;
+use raft_store::{Version, View, version};
 use serde_json::json;
 
 use super::LEASE_SECONDS;
-use crate::cache::Cache;
+use crate::cache::{Cache, Cached};
 use crate::health::UNREACHABLE;
 use crate::job::retries::would_replace;
 use crate::key::ObjectKey;
 use crate::pod::Tolerance;
 use crate::scheduler::filter::{NodeInfo, tolerates};
+use crate::step::Context;
 use crate::volumes::directory::claim_name;
+pub use owners::owner;
+use owners::{Owners, belongs_to};
 
-/// The controllers whose pods can be exclusive.
-const EXCLUSIVE: [&Kind; 2] = [StatefulSet::KIND, Job::KIND];
+/// How long a pod that loses work or data by moving waits for its node. Kubernetes gives every pod this time.
+pub const DELAY_SECONDS: i64 = 300;
 
 /// A source of objects.
 pub trait Objects {
@@ -56,34 +64,145 @@ impl Objects for View {
     }
 }
 
-/// The kind and name of a pod's controller, if it is a built-in one that replaces pods.
-fn controller(pod: &Object) -> Option<(&'static Kind, &str)> {
-    let owner = pod.meta().owner_references().find(|owner| owner.is_controller())?;
-    let kind = owner.replicating_kind().or_else(|| EXCLUSIVE.into_iter().find(|kind| owner.is(kind)))?;
-    Some((kind, owner.name()))
+impl Objects for Context<'_> {
+    fn object(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Cow<'_, Object>> {
+        self.cache.object(kind, namespace, name)
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = Cow<'_, Object>> {
+        self.cache.nodes()
+    }
 }
 
-pub fn owner<'a>(objects: &'a impl Objects, pod: &Object) -> Option<Cow<'a, Object>> {
-    let (kind, name) = controller(pod)?;
-    objects.object(kind, pod.namespace(), name).filter(|owner| Some(owner.uid()) == pod.controller_uid())
+/// A source of objects that knows the cluster version, which selects the rules.
+pub trait State: Objects {
+    fn version(&self) -> Version;
 }
 
-/// Whether the pod's kind of controller can make it exclusive.
+impl State for View {
+    fn version(&self) -> Version {
+        View::version(self)
+    }
+}
+
+impl State for Context<'_> {
+    fn version(&self) -> Version {
+        self.version
+    }
+}
+
+/// What an exclusive pod must not overlap with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Exclusion {
+    /// The pod that its controller starts in its place.
+    Replacement,
+    /// Also a pod of another owner, such as a CronJob's next run or the next user of a claim.
+    AnySuccessor,
+}
+
+/// Whether the pod can be exclusive, judged without other objects. Nodes look up the owners of only these pods.
 pub fn may_be_exclusive(pod: &Object) -> bool {
-    controller(pod).is_some_and(|(kind, _)| EXCLUSIVE.contains(&kind))
+    belongs_to(pod, StatefulSet::KIND)
+        || belongs_to(pod, Job::KIND)
+        || is_marked(pod)
+        || storage::may_share_volumes(pod)
+}
+
+fn is_marked(pod: &Object) -> bool {
+    pod.annotation(api::FENCING) == Some("true")
 }
 
 /// Whether the pod must never run at the same time as its replacement.
-pub fn is_exclusive(objects: &impl Objects, pod: &Object) -> bool {
-    let Some((kind, _)) = controller(pod).filter(|(kind, _)| EXCLUSIVE.contains(kind)) else { return false };
-    let owner = owner(objects, pod);
-    let opts_out = |object: &Object| object.annotation(api::FENCING) == Some("false");
-    if opts_out(pod) || owner.as_deref().is_some_and(opts_out) {
+pub fn is_exclusive(state: &impl State, pod: &Object) -> bool {
+    exclusion(state, pod).is_some()
+}
+
+fn exclusion(state: &impl State, pod: &Object) -> Option<Exclusion> {
+    if !may_be_exclusive(pod) {
+        return None;
+    }
+
+    let owners = Owners::of(state, pod);
+    let setting = owners.setting(pod, api::FENCING);
+    if setting == Some(false) {
+        return None;
+    }
+
+    if state.version() >= version::CAUTIOUS_FAILOVER
+        && (setting == Some(true) || promises_single_writer(state, pod, &owners))
+    {
+        return Some(Exclusion::AnySuccessor);
+    }
+
+    let job = owners.controller.as_deref().filter(|_| belongs_to(pod, Job::KIND));
+    let awaits_termination =
+        job.is_some_and(|job| Job::of(job).spec().pod_replacement_policy() == PodReplacementPolicy::Failed);
+    (awaits_termination || belongs_to(pod, StatefulSet::KIND)).then_some(Exclusion::Replacement)
+}
+
+/// `Recreate` alone is no such promise: it only orders rollouts, and every single-replica service of a stack has it.
+fn promises_single_writer(objects: &impl Objects, pod: &Object, owners: &Owners<'_>) -> bool {
+    owners.forbids_concurrent_runs()
+        || storage::has_single_pod_claim(objects, pod)
+        || (owners.recreates_single_replica() && storage::writes_shared_volume(objects, pod))
+}
+
+/// Whether the pod may be abandoned only after its lease has expired. A Job's last attempt needs none, unless a pod of
+/// another owner can follow it.
+pub fn needs_lease(state: &impl State, pod: &Object) -> bool {
+    match exclusion(state, pod) {
+        None => false,
+        Some(Exclusion::Replacement) => !is_last_attempt(state, pod, 1),
+        Some(Exclusion::AnySuccessor) => true,
+    }
+}
+
+/// Whether an object that is about to lose `owner` must be annotated, so that it or its pods stay fenced.
+pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> bool {
+    let object = &dependent.object;
+    if cx.version < version::CAUTIOUS_FAILOVER
+        || object.controller_uid() != Some(owner.object.uid())
+        || object.annotation(api::FENCING).is_some()
+    {
         return false;
     }
-    kind == StatefulSet::KIND
-        || owner
-            .is_some_and(|job| Job::of(&job).spec().pod_replacement_policy() == PodReplacementPolicy::Failed)
+
+    match (dependent.kind.id(), &dependent.pod) {
+        (_, Some(pod)) => !pod.is_terminated() && is_exclusive(cx, object),
+        (ReplicaSet::ID, _) => {
+            cx.cache.pods_of(object.uid()).any(|(_, pod, _)| is_exclusive(cx, &pod.object))
+        }
+        (Job::ID, _) if owner.kind == CronJob::KIND => match owner.object.annotation(api::FENCING) {
+            Some(setting) => setting == "true",
+            None => owners::forbids_concurrent_runs(&owner.object),
+        },
+        _ => false,
+    }
+}
+
+/// Why a pod waits [`DELAY_SECONDS`] for its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delay {
+    /// Its replacement would start the Job's work from the beginning.
+    LosesWork,
+    /// Its replacement would not have the data that it keeps on its node.
+    LosesData,
+    /// An annotation asks for it.
+    Requested,
+}
+
+/// Why the pod is not replaced as soon as possible, unless a toleration sets its own time.
+pub fn delay(state: &impl State, pod: &Object) -> Option<Delay> {
+    if state.version() < version::CAUTIOUS_FAILOVER {
+        return None;
+    }
+
+    match Owners::of(state, pod).setting(pod, FAILOVER_DELAY) {
+        Some(false) => None,
+        Some(true) => Some(Delay::Requested),
+        None if belongs_to(pod, Job::KIND) => Some(Delay::LosesWork),
+        None => storage::writes_node_data(state, pod).then_some(Delay::LosesData),
+    }
 }
 
 /// Whether no other node could run a replacement, because of the pod's volumes, node selector or affinity, or its template's `nodeName`.
@@ -116,8 +235,7 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
 
 /// Whether the pod belongs to a Job that would not replace it, if it were one of `lost_pods` pods that are lost together.
 pub fn is_last_attempt(objects: &impl Objects, pod: &Object, lost_pods: i64) -> bool {
-    controller(pod).is_some_and(|(kind, _)| kind == Job::KIND)
-        && owner(objects, pod).is_some_and(|job| !would_replace(&job, pod, lost_pods))
+    belongs_to(pod, Job::KIND) && owner(objects, pod).is_some_and(|job| !would_replace(&job, pod, lost_pods))
 }
 
 /// The pod's toleration of an unreachable node. Only one that names the taint counts: a pod that tolerates every taint still fails over.
@@ -129,16 +247,26 @@ pub fn toleration(pod: &Object) -> Tolerance {
         .into()
 }
 
-/// The lease duration from the pod's toleration, in seconds; `None` if it has no limit.
-pub fn tolerated_lease(pod: &Object) -> Option<u64> {
-    match toleration(pod) {
-        Tolerance::None => Some(LEASE_SECONDS),
-        Tolerance::Seconds(seconds) => Some(LEASE_SECONDS + u64::try_from(seconds).unwrap_or(0)),
-        Tolerance::Forever => None,
-    }
+/// The lease duration in seconds, extended by the pod's toleration or else by its [`delay`]; `None` if it has no limit.
+pub fn tolerated_lease(state: &impl State, pod: &Object) -> Option<u64> {
+    let extension = match toleration(pod) {
+        Tolerance::None if delay(state, pod).is_some() => DELAY_SECONDS,
+        Tolerance::None => 0,
+        Tolerance::Seconds(seconds) => seconds,
+        Tolerance::Forever => return None,
+    };
+
+    Some(LEASE_SECONDS + u64::try_from(extension).unwrap_or(0))
 }
 
 /// The lease of an exclusive pod. A pod that would not be replaced has none, because freezing it would only cause downtime.
-pub fn lease(objects: &impl Objects, pod: &Object) -> Option<u64> {
-    tolerated_lease(pod).filter(|_| !is_pinned(objects, pod) && !is_last_attempt(objects, pod, 1))
+pub fn lease(state: &impl State, pod: &Object) -> Option<u64> {
+    // An orphan is marked. It keeps its lease, because a new owner may adopt it while its node is cut off.
+    let is_replaceable =
+        owners::controller(pod).is_some() || containers::is(pod, containers::RESCHEDULE) || is_marked(pod);
+    if !is_replaceable || !needs_lease(state, pod) || is_pinned(state, pod) {
+        return None;
+    }
+
+    tolerated_lease(state, pod)
 }

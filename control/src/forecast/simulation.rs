@@ -182,6 +182,10 @@ impl Simulation<'_> {
             }
         }
         let has_acted = !step.writes.is_empty();
+        // A new pod may serve a webhook that was unavailable.
+        if !started.is_empty() {
+            self.control.admissions.retry_refused(&mut self.control.work_queue.queue);
+        }
         self.started.extend(started);
         self.apply(step);
         has_acted

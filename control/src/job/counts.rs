@@ -9,12 +9,11 @@ use jiff::Timestamp;
 
 use super::indexed::Progress;
 use super::policy::{self, Verdict};
-use super::{markers, tracking};
+use super::{markers, replacement, tracking};
 use crate::cache::{Cached, PodRef};
-use crate::conditions;
-use crate::nodes;
 use crate::pod::container_statuses;
 use crate::step::{Context, Step};
+use crate::{conditions, fencing, nodes};
 
 #[derive(Default)]
 pub struct Pods<'a> {
@@ -25,6 +24,8 @@ pub struct Pods<'a> {
     pub failed: i64,
     pub ready: i64,
     pub terminating: i64,
+    /// A terminating pod must run at most once, so its replacement waits whatever the Job's policy is.
+    pub has_stopping_fenced_pod: bool,
     /// Finished or lost pods that did not fit into this step: the counts are incomplete.
     pub backlog: i64,
     /// Container restarts in the active pods.
@@ -51,15 +52,22 @@ impl<'a> Pods<'a> {
         pods.succeeded = pods.succeeded.max(status.succeeded());
         pods.failed = pods.failed.max(status.failed());
         for pod in cx.cache.pods_of(job.object.uid()) {
-            pods.classify(cx, &job.object, pod, step);
+            let is_lost = replacement::gives_up(cx, job, pod, step);
+            pods.classify(cx, &job.object, pod, is_lost, step);
         }
         pods.collect_failures(cx, &job.object);
         pods.apply_indexes();
         pods
     }
 
-    fn classify(&mut self, cx: &Context<'_>, job: &Object, (key, cached, pod): PodRef<'a>, step: &mut Step) {
-        let is_lost = nodes::should_abandon(cx, cached);
+    fn classify(
+        &mut self,
+        cx: &Context<'_>,
+        job: &Object,
+        (key, cached, pod): PodRef<'a>,
+        is_lost: bool,
+        step: &mut Step,
+    ) {
         if pod.is_active() && !is_lost {
             self.ready += i64::from(pod.is_ready());
             self.restarts +=
@@ -67,7 +75,9 @@ impl<'a> Pods<'a> {
             return self.active.push((key, cached, pod));
         }
         let is_terminating = !is_lost && !markers::has_stopped(&cached.object, pod);
-        let is_awaited = is_terminating && super::awaits_termination(job);
+        let is_fenced = is_terminating && fencing::is_exclusive(cx, &cached.object);
+        let is_awaited = is_fenced || (is_terminating && super::awaits_termination(job));
+        self.has_stopping_fenced_pod |= is_fenced;
         self.terminating += i64::from(is_terminating);
         if is_awaited {
             self.progress.iter_mut().for_each(|progress| progress.reserve(&cached.object));

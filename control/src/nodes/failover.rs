@@ -5,7 +5,7 @@
 //! record.
 
 use api::Object;
-use api::typed::{Node, PodPhase};
+use api::typed::Node;
 use jiff::{SignedDuration, Timestamp};
 use raft_store::version;
 
@@ -36,6 +36,7 @@ pub enum Reason {
     NodeDeleted,
     Pinned,
     LastAttempt,
+    Delay(policy::Delay),
     Toleration,
     EvictionPaused,
     /// The node's kernel still responds, or the pod has no controller.
@@ -62,14 +63,14 @@ fn decide_ignoring_pause(
     node: Option<&Object>,
     is_deleting: bool,
 ) -> Decision {
-    let (is_exclusive, is_pinned) = (policy::is_exclusive(cx.cache, pod), policy::is_pinned(cx.cache, pod));
+    let (is_exclusive, is_pinned) = (policy::is_exclusive(cx, pod), policy::is_pinned(cx.cache, pod));
     let Some(node) = node else {
         // The record was deleted with the Node. A member recreates its Node; a node that was removed is presumed to be powered off.
         if cx.view.get(format!("{MEMBERS}{}", info.node).as_bytes()).is_some() && (is_exclusive || is_pinned)
         {
             return Decision::Stay(Reason::NodeDeleted);
         }
-        let lease = policy::tolerated_lease(pod).filter(|_| is_exclusive).unwrap_or(LEASE_SECONDS);
+        let lease = policy::tolerated_lease(cx, pod).filter(|_| is_exclusive).unwrap_or(LEASE_SECONDS);
         return if is_exclusive || is_pinned {
             after_lease(cx, &info.node, lease)
         } else {
@@ -80,10 +81,10 @@ fn decide_ignoring_pause(
     if is_pinned && (!is_deleting || is_exclusive || !info.claims.is_empty()) {
         return Decision::Stay(Reason::Pinned);
     }
-    if is_exclusive && !policy::is_last_attempt(cx.cache, pod, 1) {
+    if policy::needs_lease(cx, pod) {
         let record = Record::of(node);
         let never_started =
-            cx.version >= version::FENCING && info.phase == PodPhase::Pending && !record.contains(pod);
+            cx.version >= version::FENCING && !grace::has_started(pod, info) && !record.contains(pod);
         return match record.lease(pod).or(never_started.then_some(LEASE_SECONDS)) {
             Some(lease) => after_lease(cx, &info.node, lease),
             None if policy::toleration(pod) == Tolerance::Forever => Decision::Stay(Reason::Toleration),
@@ -132,6 +133,7 @@ impl Reason {
             Reason::LastAttempt => format!(
                 "Losing the pod would fail its Job, so it counts as failed only after {LAST_ATTEMPT_SECONDS} s"
             ),
+            Reason::Delay(delay) => grace::explain(delay, node),
             Reason::Toleration => {
                 format!("The pod stays for as long as it tolerates {}", health::UNREACHABLE)
             }

@@ -15,11 +15,21 @@ use crate::step::Context;
 /// Charts set this to "false" on pods that Kubernetes' cluster autoscaler must not move.
 const SAFE_TO_EVICT: &str = "cluster-autoscaler.kubernetes.io/safe-to-evict";
 
+/// What a pod would be moved for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// A more even cluster, which is not worth restarting a Deployment's only replica.
+    Balance,
+    /// Room for a pod that cannot run anywhere else.
+    Room,
+}
+
 /// Why a Deployment's pods stay where they are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reason {
     OptedOut(&'static str),
     SingleReplica,
+    Fenced,
     LocalData,
     EmptyDir,
     HostPorts,
@@ -43,6 +53,7 @@ impl fmt::Display for Reason {
         match self {
             Reason::OptedOut(annotation) => write!(f, "opted out with the annotation {annotation}"),
             Reason::SingleReplica => write!(f, "has a single replica"),
+            Reason::Fenced => write!(f, "its pods are fenced, so a replacement cannot start beside them"),
             Reason::LocalData => write!(f, "has a volume with local data"),
             Reason::EmptyDir => {
                 write!(
@@ -85,11 +96,18 @@ fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<It
 }
 
 /// The ReplicaSets that may move, and the Deployments that may not.
-pub fn survey<'a>(cx: &Context<'a>) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
+pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
     let (mut movable, mut skipped) = (Vec::new(), Vec::new());
     for (_, deployment) in cx.cache.of_kind(Deployment::KIND).filter(|(_, one)| !one.object.is_deleting()) {
         let Some(set) = active_sets(cx, deployment).next() else { continue };
-        match of_spec(cx, deployment, set).or_else(|| of_pods(cx, set)) {
+        let is_single = Deployment::of(&deployment.object).spec().replicas().unwrap_or(0) < 2;
+        let reason = match of_spec(cx, deployment, set) {
+            reason @ Some(Reason::OptedOut(_)) => reason,
+            _ if is_single && purpose == Purpose::Balance => Some(Reason::SingleReplica),
+            reason => reason.or_else(|| of_pods(cx, set)),
+        };
+
+        match reason {
             None => movable.push(set),
             Some(reason) => skipped.push(Skipped { deployment, set, reason }),
         }
@@ -112,7 +130,7 @@ pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Op
         () if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") => {
             Reason::OptedOut(SAFE_TO_EVICT)
         }
-        () if spec.replicas().unwrap_or(0) < 2 => Reason::SingleReplica,
+        () if spec.template().metadata().annotations().get(api::FENCING) == Some("true") => Reason::Fenced,
         () if pod.volumes().any(is_local) => Reason::LocalData,
         () if choice.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) => Reason::EmptyDir,
         () if pod.host_network() || has_host_port() => Reason::HostPorts,

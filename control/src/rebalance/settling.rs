@@ -97,6 +97,15 @@ impl Settling {
         settled.map(|(name, _)| name.clone()).collect()
     }
 
+    /// The nodes that have settled, whether or not they have received their share of pods.
+    pub fn settled(&self, now: u64, delay: u64) -> Vec<String> {
+        let has_settled = |record: &Record| {
+            record.since.is_some_and(|since| since.saturating_add(record.wait(delay)) <= now)
+        };
+
+        self.0.iter().filter(|(_, record)| has_settled(record)).map(|(name, _)| name.clone()).collect()
+    }
+
     /// Records that nothing can move to these targets now. Returns whether some must be tried again.
     pub fn finish(&mut self, targets: &[String], now: u64, delay: u64, is_deferred: bool) -> bool {
         let mut remain = false;

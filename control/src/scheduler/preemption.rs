@@ -67,12 +67,12 @@ impl Trial<'_> {
             && self.rules.rejection_reason(self.node).is_none()
     }
 
-    fn remove(&mut self, (_, cached, info): PodRef<'_>) {
+    pub fn remove(&mut self, (_, cached, info): PodRef<'_>) {
         self.load.subtract(info);
         self.rules.count(self.cache, cached, self.node, -1);
     }
 
-    fn restore(&mut self, (_, cached, info): PodRef<'_>) {
+    pub fn restore(&mut self, (_, cached, info): PodRef<'_>) {
         self.load.add(info);
         self.rules.count(self.cache, cached, self.node, 1);
     }
@@ -240,7 +240,8 @@ impl<'a> Pass<'a> {
             return None;
         }
         let is_irreplaceable = owner.is_none_or(|owner| owner.kind == DaemonSet::KIND)
-            || policy::is_last_attempt(cache, &cached.object, 1);
+            || policy::is_last_attempt(cache, &cached.object, 1)
+            || (!info.claims.is_empty() && policy::is_pinned(cache, &cached.object));
         let covers = |budget: &Budget<'_>| {
             budget.namespace == cached.object.namespace()
                 && budget.selector.matches(cached.object.labels())

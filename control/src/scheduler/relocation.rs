@@ -11,12 +11,19 @@ use crate::step::Context;
 
 /// The one of `targets` that the scheduler would choose for a replacement of this pod, unless it prefers the pod's own node.
 /// The replacement must fit there both while the pod still runs and afterwards. The pod must have no claims.
-pub fn better_node<'a>(
-    cx: &'a Context<'a>,
+pub fn better_node<'a>(cx: &'a Context<'a>, pod: PodRef<'a>, targets: &[&str]) -> Option<&'a str> {
+    best_node(Pass::new(cx), pod, targets, true)
+}
+
+/// Like [`better_node`]. The pod's own node competes only if the pod `may_stay`.
+pub(super) fn best_node<'a>(
+    mut pass: Pass<'a>,
     (_, cached, pod): PodRef<'a>,
     targets: &[&str],
+    may_stay: bool,
 ) -> Option<&'a str> {
-    let (mut pass, object) = (Pass::new(cx), &cached.object);
+    let cx = pass.cx;
+    let object = &cached.object;
     pass.assume_nominees();
     let source = *pass.by_name.get(pod.node.as_str())?;
     let during = PodRules::read(&pass, object, pod);
@@ -36,7 +43,8 @@ pub fn better_node<'a>(
             && !pass.placed_rules.values().any(|rules| rules.needs(&pass, object, &pass.nodes[source], node))
     };
     let targets = targets.iter().filter_map(|name| pass.by_name.get(name).copied());
-    let nodes: Vec<usize> = targets.filter(|index| is_allowed(&pass.nodes[*index])).chain([source]).collect();
+    let nodes: Vec<usize> =
+        targets.filter(|index| is_allowed(&pass.nodes[*index])).chain(may_stay.then_some(source)).collect();
     let network = addresses::network_of(cx, object);
     let inputs = |index: &usize| {
         let node = &pass.nodes[*index];

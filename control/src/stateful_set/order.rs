@@ -9,6 +9,8 @@ pub enum State {
     Absent,
     /// Being deleted, or on a lost node. It must be gone before it can be replaced.
     Terminating,
+    /// On a lost node, and kept only until its replacement can be created. It does not hold up the repair of others.
+    Lost,
     Terminated,
     Unready,
     /// Ready for less than `minReadySeconds`.
@@ -105,7 +107,7 @@ fn rolling_update(desired: &[Slot], rules: Rules) -> Vec<Action> {
 mod tests {
     use super::*;
 
-    /// A letter for each ordinal: `-` absent, `l` terminating, `e` terminated, `u` unready, `r` ready, `a` available. Capitals
+    /// A letter for each ordinal: `-` absent, `l` terminating, `k` lost, `e` terminated, `u` unready, `r` ready, `a` available. Capitals
     /// are stale. Ordinals after `|` are removed by a scale-down.
     fn actions(slots: &str, is_ordered: bool, max_unavailable: usize) -> String {
         let desired = slots.find('|').unwrap_or(slots.len());
@@ -115,6 +117,7 @@ mod tests {
             state: match letter.to_ascii_lowercase() {
                 '-' => State::Absent,
                 'l' => State::Terminating,
+                'k' => State::Lost,
                 'e' => State::Terminated,
                 'u' => State::Unready,
                 'r' => State::Ready,
@@ -181,6 +184,7 @@ mod tests {
             ("aUU", true, "-1"),
             ("alU", true, ""),
             ("auU", true, ""),
+            ("Uak", true, "-0"),
             ("UUU", false, "-0"),
             ("uUU", false, ""),
             ("RAA", true, ""),

@@ -1,6 +1,7 @@
 //! The admission state that a reconciliation reads ([`Tickets`]) and returns ([`Notes`]).
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use api::Object;
 use api::kinds::Kind;
@@ -19,6 +20,28 @@ pub struct Request {
     pub object: Object,
 }
 
+/// Why a pod's replacement cannot be created now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Obstacle {
+    /// A webhook has not answered yet, or the controller has not got to this pod.
+    Undecided,
+    /// Admission rejects it.
+    Refused(String),
+    /// Its StatefulSet waits for a lower ordinal, which is expected to become available soon.
+    Starting(String),
+    /// Its StatefulSet waits for a lower ordinal, with no end in sight.
+    Blocked(String),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::Undecided => f.write_str("it has not been admitted yet"),
+            Obstacle::Refused(why) | Obstacle::Starting(why) | Obstacle::Blocked(why) => f.write_str(why),
+        }
+    }
+}
+
 /// What admission did in one step.
 #[derive(Debug, Default)]
 pub struct Notes {
@@ -32,6 +55,8 @@ pub struct Notes {
     pub redeemed: Vec<u64>,
     /// The tickets that the step has matched to an object.
     pub matched: Vec<u64>,
+    /// The tickets that have approved a replacement, which the step may still create.
+    pub reserved: Vec<u64>,
     pub requests: Vec<(Ticket, Request)>,
     /// The namespace whose limits or policy caused the refusal.
     pub limited_by: Option<String>,
@@ -40,6 +65,11 @@ pub struct Notes {
 impl Notes {
     pub fn is_held(&self) -> bool {
         self.is_waiting || self.refusal.is_some()
+    }
+
+    /// Why the last object was not admitted.
+    pub fn obstacle(&self) -> Obstacle {
+        self.refusal.clone().map_or(Obstacle::Undecided, Obstacle::Refused)
     }
 
     /// Waits for a change of the namespace's limits, without reporting a refusal.
@@ -66,7 +96,6 @@ type OwnerVersion = (String, i64);
 #[derive(Debug)]
 pub struct Refusal {
     pub message: String,
-    pub owner: OwnerVersion,
     pub backoff_ms: u64,
     pub retry_at: u64,
 }
@@ -75,11 +104,12 @@ pub struct Refusal {
 #[derive(Debug, Default)]
 pub struct Tickets {
     pub by_id: BTreeMap<u64, Ticket>,
-    pub refusal: Option<Refusal>,
+    /// A node's work item admits the pods of several owners.
+    pub refusals: BTreeMap<OwnerVersion, Refusal>,
     /// The message of the last event.
     pub reported: Option<String>,
 }
 
 impl Tickets {
-    pub const NONE: &Tickets = &Tickets { by_id: BTreeMap::new(), refusal: None, reported: None };
+    pub const NONE: &Tickets = &Tickets { by_id: BTreeMap::new(), refusals: BTreeMap::new(), reported: None };
 }

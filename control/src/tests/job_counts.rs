@@ -14,6 +14,8 @@ use crate::job_tracking::{FINALIZER, is_tracked, mark_interrupted};
 use crate::step::Random;
 
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
+/// Long enough for the delay of Jobs and a lease.
+const FAILOVER_SECONDS: u64 = 320;
 
 fn create(fixture: &mut Fixture, mut spec: Value) {
     let labels = json!({"job-name": "j"});
@@ -135,7 +137,7 @@ fn would_replace_predicts_whether_a_lost_pod_is_replaced() {
         let pod = fixture.active().remove(0);
         assert_eq!(would_replace(&job(&fixture), &pod, 1), is_replaced, "{spec}");
         fixture.kill_node(pod.text("/spec/nodeName"));
-        fixture.advance(60);
+        fixture.advance(FAILOVER_SECONDS);
         assert_eq!(counts(&fixture), (0, failed, usize::from(is_replaced)), "{spec}");
         assert_eq!(conditions::is_true(&job(&fixture), "Failed"), !is_replaced, "{spec}");
         assert!(fixture.get("Pod", pod.name()).is_none(), "{spec}");
@@ -385,7 +387,7 @@ fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
                 let lost = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
                 lost.for_each(|pod| outcomes.fail(&pod, true));
                 fixture.kill_node("a");
-                fixture.advance(60);
+                fixture.advance(FAILOVER_SECONDS);
             }
             let (succeeded, failed, active) = counts(&fixture);
             let context = format!("seed {seed} round {round}");

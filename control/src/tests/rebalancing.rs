@@ -11,16 +11,16 @@ use super::fixture::{Fixture, deployment};
 use crate::rebalance::{self, REQUEST, SETTING};
 use crate::step::Random;
 
-fn put(fixture: &mut Fixture, key: &str, value: Value) {
+pub fn put(fixture: &mut Fixture, key: &str, value: Value) {
     let op = Op::Put { key: Key::from(key), value: value.to_string().into_bytes().into() };
     fixture.transact(Transaction { compares: vec![], ops: vec![op] }, None);
 }
 
-fn enable(fixture: &mut Fixture, after_seconds: u64) {
+pub fn enable(fixture: &mut Fixture, after_seconds: u64) {
     put(fixture, SETTING, json!(RebalancingSetting { enabled: true, after_seconds }));
 }
 
-fn revive(fixture: &mut Fixture, node: &str) {
+pub fn revive(fixture: &mut Fixture, node: &str) {
     fixture.change("Node", node, |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "True"}]));
     });
@@ -57,7 +57,7 @@ fn counts(fixture: &Fixture) -> Vec<usize> {
     ["a", "b", "c"].map(|node| spread.get(node).copied().unwrap_or(0)).into()
 }
 
-fn plan(fixture: &Fixture) -> RebalancePlan {
+pub fn plan(fixture: &Fixture) -> RebalancePlan {
     rebalance::plan(&fixture.view(), fixture.now(), Default::default())
 }
 

@@ -1,6 +1,8 @@
 //! Tests which pods of an unreachable node are replaced, and when.
 
 use api::Object;
+use api::annotations::FAILOVER_DELAY;
+use api::duration::rfc3339;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
@@ -13,57 +15,78 @@ pub fn stateful_set(name: &str, replicas: i64) -> Value {
     set
 }
 
-/// A Job that runs at most one pod at a time.
+/// A Job that runs at most one pod at a time, and has opted out of the delay of Jobs.
 pub fn job(name: &str, backoff_limit: i64) -> Value {
     let template =
         json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "nginx:1"}]}});
     json!({
-        "metadata": {"name": name},
+        "metadata": {"name": name, "annotations": {FAILOVER_DELAY: "false"}},
         "spec": {"backoffLimit": backoff_limit, "podReplacementPolicy": "Failed", "template": template},
     })
 }
 
-fn tolerating(mut workload: Value, seconds: Value) -> Value {
+pub fn tolerating(mut workload: Value, seconds: Value) -> Value {
     let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": seconds});
     workload["spec"]["template"]["spec"]["tolerations"] = json!([toleration]);
     workload
 }
 
 /// A cluster with one pod, whose node has published its record.
-struct Case {
-    fixture: Fixture,
-    pod: Object,
-    node: String,
+pub struct Case {
+    pub fixture: Fixture,
+    pub pod: Object,
+    pub node: String,
 }
 
 impl Case {
-    fn new(kind: &str, workload: Value, is_armed: bool) -> Case {
+    pub fn new(kind: &str, workload: Value, is_armed: bool) -> Case {
         let mut fixture = Fixture::new(&["a", "b", "c"]);
         fixture.create(kind, workload);
+        Case::of(fixture, is_armed)
+    }
+
+    /// Runs the fixture's workloads, and follows their first pod.
+    pub fn of(mut fixture: Fixture, is_armed: bool) -> Case {
         fixture.converge();
         let pod = fixture.active().remove(0);
         let node = pod.text("/spec/nodeName").to_string();
-        if let Some(update) = Leases::new(&node, [].into()).renew(0, &fixture.view(), is_armed) {
-            fixture.store(&update.node);
-        }
-        Case { fixture, pod, node }
+
+        let mut case = Case { fixture, pod, node };
+        case.publish_record(is_armed);
+        case
     }
 
-    fn set_health(&mut self, health: Health) {
+    pub fn publish_record(&mut self, is_armed: bool) {
+        self.fixture.settle();
+        if let Some(update) = Leases::new(&self.node, [].into()).renew(0, &self.fixture.view(), is_armed) {
+            self.fixture.store(&update.node);
+        }
+    }
+
+    /// Starts the pod's graceful deletion.
+    pub fn delete_pod(&mut self) {
+        let now = rfc3339(self.fixture.now().wall);
+        self.fixture.change("Pod", self.pod.name(), |pod| {
+            pod.set(&["metadata", "deletionTimestamp"], json!(now));
+            pod.set(&["metadata", "deletionGracePeriodSeconds"], json!(30));
+        });
+    }
+
+    pub fn set_health(&mut self, health: Health) {
         let now = self.fixture.now().wall;
         self.fixture.change("Node", &self.node, |node| *node = health::with_health(node, health, now));
     }
 
-    fn lease(&self) -> Option<u64> {
+    pub fn lease(&self) -> Option<u64> {
         Record::of(&self.fixture.get("Node", &self.node).unwrap()).lease(&self.pod)
     }
 
-    fn stays_for(&mut self, seconds: u64) -> bool {
+    pub fn stays_for(&mut self, seconds: u64) -> bool {
         self.fixture.advance(seconds);
         self.fixture.get("Pod", self.pod.name()).is_some_and(|pod| pod.uid() == self.pod.uid())
     }
 
-    fn confirm_dead(&mut self) {
+    pub fn confirm_dead(&mut self) {
         let taint = json!({"key": OUT_OF_SERVICE, "value": "confirmed-dead", "effect": "NoExecute"});
         self.fixture
             .change("Node", &self.node, |node| node.0["spec"]["taints"].as_array_mut().unwrap().push(taint));

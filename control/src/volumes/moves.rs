@@ -7,6 +7,8 @@
 
 mod request;
 
+use std::collections::BTreeMap;
+
 use api::Object;
 use api::skein_v1::{MovePhase, MovedVolume, VolumeMove};
 use api::typed::{PersistentVolume, Pod};
@@ -14,8 +16,10 @@ use raft_store::View;
 
 use super::binding;
 use super::directory::{self, DIRECTORY_FINALIZER, MOVE_PHASE, MOVING_TO};
+use crate::conditions;
 use crate::fencing::policy::Objects;
 use crate::pod::has_ended;
+use crate::step::admission::Obstacle;
 pub use request::plan;
 
 /// The prefix of the records' keys.
@@ -137,6 +141,41 @@ pub fn to_stop(view: &View, record: &VolumeMove) -> Vec<Object> {
     let mut pods = users(view, record);
     pods.retain(|pod| !pod.is_deleting() && !has_ended(pod) && !Pod::of(pod).spec().node_name().is_empty());
     pods
+}
+
+/// The pods that may be stopped only if they can be recreated. A restore is a repair, so it protects only pods that work.
+pub fn to_recreate(view: &View, record: &VolumeMove) -> Vec<Object> {
+    let mut pods = to_stop(view, record);
+    if record.origin.is_some() {
+        pods.retain(|pod| !record.abandons_source && conditions::is_true(pod, "Ready"));
+    }
+    pods
+}
+
+/// Whether a move may stop its pods.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Readiness {
+    Ready,
+    /// Another pod of a StatefulSet is still starting, as it is right after its own move.
+    Soon,
+    Refused(String),
+}
+
+/// Decides from the result of a [`crate::replacement::Rehearsal`] of [`to_recreate`].
+pub fn readiness(pods: &[Object], obstacles: &BTreeMap<String, Obstacle>) -> Readiness {
+    for pod in pods {
+        if let Some(obstacle) = obstacles.get(pod.uid())
+            && !matches!(obstacle, Obstacle::Starting(_))
+        {
+            return Readiness::Refused(format!(
+                "pod {} mounts the volume, and could not be recreated: {obstacle}. Resolve that first, or scale \
+                 the workload down",
+                pod.name()
+            ));
+        }
+    }
+
+    if obstacles.is_empty() { Readiness::Ready } else { Readiness::Soon }
 }
 
 /// Why a move that has begun must not continue.

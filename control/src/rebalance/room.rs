@@ -1,0 +1,143 @@
+//! Makes room for stranded pods: those that are pending because the only nodes that they can use are full.
+//!
+//! A failover can strand a pod, by preempting it or by filling the node that has its volume. Replicas that can run
+//! anywhere then move away, even if their Deployment has only one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use api::skein_v1::RebalancePlan;
+use api::typed::ConditionStatus::False;
+use api::typed::Pod;
+use raft_store::{View, version};
+
+use super::choice::Choice;
+use super::eligibility::{self, Purpose};
+use super::{all_targets, planned_move, skipped_deployment};
+use crate::cache::{Cached, PodRef};
+use crate::key::ObjectKey;
+use crate::scheduler::{Clearance, clearance};
+use crate::step::{Context, Now};
+use crate::{Control, conditions, priority};
+
+/// The number of stranded pods that one search considers.
+const MAX_STRANDED: usize = 16;
+
+/// The result of a search.
+#[derive(Default)]
+pub struct Room<'a> {
+    pub next_move: Option<Choice<'a>>,
+    /// The nodes on which terminating pods are freeing room for a stranded pod. No pod may move there.
+    pub reserved: Vec<String>,
+}
+
+/// One of each group of equivalent unschedulable pods that are limited to some nodes, the most important first.
+pub fn stranded<'a>(cx: &Context<'a>) -> Vec<PodRef<'a>> {
+    if cx.version < version::CAUTIOUS_FAILOVER {
+        return Vec::new();
+    }
+
+    let firsts = cx.cache.unscheduled().filter_map(|(_, mut pods)| pods.next());
+    let mut stranded: Vec<PodRef<'a>> = firsts.filter(|pod| is_stranded(*pod)).collect();
+    stranded.sort_by_key(|(key, cached, _)| (Reverse(priority::of(cx, cached)), *key));
+    stranded.truncate(MAX_STRANDED);
+    stranded
+}
+
+fn is_stranded((_, cached, pod): PodRef<'_>) -> bool {
+    let spec = Pod::of(&cached.object).spec();
+    let affinity = spec.affinity().node_affinity().required_during_scheduling_ignored_during_execution();
+    let is_limited = !pod.claims.is_empty() || !spec.node_selector().is_empty() || affinity.exists();
+    let is_unschedulable =
+        conditions::get(&cached.object, "PodScheduled").is_some_and(|condition| condition.status() == False);
+
+    is_limited && is_unschedulable && pod.nominated_node.is_empty()
+}
+
+/// Finds the next move of a pod of one of `sets` to one of `receivers`.
+pub fn search<'a>(
+    cx: &'a Context<'a>,
+    stranded: &[PodRef<'a>],
+    sets: &[&'a Cached],
+    mut receivers: Vec<String>,
+) -> Room<'a> {
+    let sets = by_uid(sets.iter().copied());
+    let mut room = Room::default();
+
+    for pending in stranded {
+        let found = clearance(cx, *pending, &receivers, |pod| set_of(&sets, pod).is_some());
+        let Some(Clearance { node, moves }) = found else { continue };
+
+        if let Some((pod, target)) = moves.first() {
+            room.next_move =
+                set_of(&sets, *pod).map(|set| Choice { set, pod: *pod, target: target.to_string() });
+            break;
+        }
+        receivers.retain(|receiver| receiver != node);
+        room.reserved.push(node.into());
+    }
+    room
+}
+
+fn by_uid<'a>(sets: impl Iterator<Item = &'a Cached>) -> BTreeMap<&'a str, &'a Cached> {
+    sets.map(|set| (set.object.uid(), set)).collect()
+}
+
+fn set_of<'a>(sets: &BTreeMap<&str, &'a Cached>, (_, _, pod): PodRef<'_>) -> Option<&'a Cached> {
+    sets.get(pod.controller.as_ref()?.as_str()).copied()
+}
+
+/// Adds the moves that make room to a plan, and makes them in `control`, which must be a private copy.
+pub fn plan(control: &mut Control, view: &View, now: Now, plan: &mut RebalancePlan) {
+    let pending: Vec<ObjectKey> =
+        stranded(&control.context(view, now)).into_iter().map(|(key, ..)| key.clone()).collect();
+
+    for key in pending {
+        let placements = plan_for(&control.context(view, now), &key, plan).unwrap_or_default();
+        for (key, node) in placements {
+            let Some(cached) = control.cache.get(&key) else { continue };
+            let revision = cached.revision;
+            let mut pod = cached.object.clone();
+
+            Pod::edit(&mut pod).spec().node_name().set(&node);
+            control.cache.put(key, Pod::KIND, pod, revision);
+        }
+    }
+}
+
+/// Returns the new node of the pending pod, and of each pod that makes room for it.
+fn plan_for<'a>(
+    cx: &'a Context<'a>,
+    key: &'a ObjectKey,
+    plan: &mut RebalancePlan,
+) -> Option<Vec<(ObjectKey, String)>> {
+    let cached = cx.cached(key)?;
+    let pending = (key, cached, cached.pod.as_ref()?);
+    let receivers = all_targets(cx);
+    let (movable, skipped) = eligibility::survey(cx, Purpose::Room);
+    let sets = by_uid(movable.into_iter());
+
+    if let Some(Clearance { node, moves }) =
+        clearance(cx, pending, &receivers, |pod| set_of(&sets, pod).is_some())
+    {
+        let mut placements = vec![(key.clone(), node.to_string())];
+        for (pod, target) in moves {
+            let choice = Choice { set: set_of(&sets, pod)?, pod, target: target.into() };
+            plan.moves.push(planned_move(cx, &choice));
+            placements.push((pod.0.clone(), choice.target));
+        }
+        return Some(placements);
+    }
+
+    // Names the Deployments that would make room if they were allowed to move. A pod with a claim never could.
+    let all = by_uid(sets.into_values().chain(skipped.iter().map(|skip| skip.set)));
+    let imagined =
+        clearance(cx, pending, &receivers, |pod| pod.2.claims.is_empty() && set_of(&all, pod).is_some())?;
+    for skip in &skipped {
+        let uid = skip.set.object.uid();
+        if imagined.moves.iter().any(|((_, pod, _), _)| pod.object.controller_uid() == Some(uid)) {
+            plan.skipped.push(skipped_deployment(skip));
+        }
+    }
+    None
+}

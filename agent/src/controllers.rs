@@ -16,7 +16,7 @@ use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::members::clock_check;
-use crate::objects::Objects;
+use crate::objects::{Objects, WriteOptions};
 use crate::store::TransactError;
 
 /// Capacity of the event queue. Further events are deliberately dropped.
@@ -140,7 +140,8 @@ impl Driver<'_> {
     fn admit(&self, request: control::admission::Request) {
         let (objects, sender, id) = (self.objects.clone(), self.sender.clone(), request.id);
         spawn(async move {
-            let _ = sender.send(BatchOutcome::Admitted(id, objects.admit_for_controller(request).await));
+            let result = objects.admit_for_controller(request, WriteOptions::default()).await;
+            let _ = sender.send(BatchOutcome::Admitted(id, result));
         });
     }
 

@@ -26,6 +26,7 @@ pub(crate) mod ownership;
 mod pod;
 mod priority;
 mod quota;
+mod replacements;
 mod rules;
 pub(crate) mod sealed;
 mod secret;

@@ -3,6 +3,7 @@
 //! `control::moves` decides. A move lives in the store, so each node continues its part after a restart.
 
 mod record;
+mod replacements;
 mod source;
 mod stream;
 mod target;
@@ -19,7 +20,7 @@ use api::skein_v1::{MovePhase, MoveRequest, MoveStatus, VolumeMove};
 use api::typed::{Node, PersistentVolume};
 use control::Now;
 use control::health::Health;
-use control::moves::{self, Action, Facts};
+use control::moves::{self, Action, Facts, Readiness};
 use raft_store::version;
 use runtime::Runtime;
 use serde_json::Value;
@@ -100,6 +101,9 @@ impl Mover {
             let planned = clock::blocking(move || moves::plan(&state, setting, &asked, blank)).await;
             let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;
             let planned = planned.map_err(ApiError::BadRequest)?;
+            if let Readiness::Refused(reason) = replacements::check(self, &view, &planned).await? {
+                return Err(ApiError::BadRequest(reason));
+            }
             if request.dry_run || record::write(&self.cluster, &view, &planned).await? {
                 return Ok(planned);
             }

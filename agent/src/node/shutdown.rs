@@ -4,6 +4,7 @@
 //! The other pods start again after the next boot. Stopping only the agent must not affect any pod.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use api::kinds::Kind;
 use api::typed::{Node, Pod};
 use api::{Object, keys, priority};
+use control::replacement::stays_during_shutdown;
 use raft_store::View;
 use runtime::Runtime;
 use runtime::state::ContainerStatus;
@@ -66,12 +68,13 @@ async fn end_pods(host: &PodHost) {
     host.lifecycle.shutdown.send_replace(Stage::Leaving);
     let has_others =
         list(&view, Node::KIND).iter().any(|node| node.name() != cluster.name() && takes_pods(node));
-    hand_over(host, &ordinary, has_others).await;
+    let leaving = if has_others { replaceable(host, &view, &own).await } else { BTreeSet::new() };
+    hand_over(host, &ordinary, &leaving).await;
     if !critical.is_empty() {
         host.lifecycle.shutdown.send_replace(Stage::EndingOrdinary);
         let limit = longest_grace(&ordinary).saturating_add(NOTIFY_TIMEOUT);
         let _ = tokio::time::timeout(limit, until_stopped(&host.runtime, &critical)).await;
-        hand_over(host, &critical, has_others).await;
+        hand_over(host, &critical, &leaving).await;
     }
     host.lifecycle.shutdown.send_replace(Stage::Ending);
     until_stopped(&host.runtime, &[]).await;
@@ -90,8 +93,29 @@ fn longest_grace(pods: &[&Object]) -> Duration {
     Duration::from_secs(u64::try_from(seconds.unwrap_or(0)).unwrap_or(0))
 }
 
-async fn hand_over(host: &PodHost, pods: &[&Object], has_others: bool) {
-    let replaced: Vec<&Object> = pods.iter().copied().filter(|pod| has_others && is_replaced(pod)).collect();
+/// The UIDs of the pods that are better off on another node than waiting for this one.
+async fn replaceable<'a>(host: &PodHost, view: &View, pods: &[&'a Object]) -> BTreeSet<&'a str> {
+    let all: Vec<Object> = pods.iter().copied().cloned().collect();
+    let checked =
+        host.objects.replacement_obstacles(view, *host.cluster.network(), &all, NOTIFY_TIMEOUT).await;
+    let obstacles = checked.unwrap_or_else(|error| {
+        warn!(%error, "cannot check whether the pods would be recreated");
+        Default::default()
+    });
+
+    let mut uids = BTreeSet::new();
+    for pod in pods.iter().copied().filter(|pod| is_replaced(pod) && !stays_during_shutdown(view, pod)) {
+        if let Some(obstacle) = obstacles.get(pod.uid()) {
+            info!(pod = pod.name(), %obstacle, "keeping the pod: its replacement cannot be created");
+        } else {
+            uids.insert(pod.uid());
+        }
+    }
+    uids
+}
+
+async fn hand_over(host: &PodHost, pods: &[&Object], leaving: &BTreeSet<&str>) {
+    let replaced: Vec<&Object> = pods.iter().copied().filter(|pod| leaving.contains(pod.uid())).collect();
     let notified = notify(&host.cluster, &host.objects, replaced.into_iter());
     if tokio::time::timeout(NOTIFY_TIMEOUT, notified).await.is_err() {
         warn!("timed out notifying the cluster of the shutdown");

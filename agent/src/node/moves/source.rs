@@ -16,7 +16,7 @@ use runtime::state::ContainerStatus;
 use tokio::sync::watch;
 
 use super::record::object;
-use super::{Mover, stream, tree};
+use super::{Mover, replacements, stream, tree};
 use crate::clock;
 use crate::node::disks;
 use crate::node::worker::{claims, plan};
@@ -81,6 +81,9 @@ fn open(path: &Path, is_new: bool) -> io::Result<File> {
 /// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,
 /// because this node has seen the phase.
 pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String> {
+    // The copy may have taken hours, so the check at the start of the move is outdated.
+    replacements::until_recreatable(mover, record).await?;
+
     let (began, mut longest_grace_ms) = (clock::millis(), 0);
     loop {
         let (view, waited) = (mover.cluster.store.view(), clock::millis() - began);

@@ -15,11 +15,14 @@ use crate::objects::{Objects, Part, WriteOptions, priority};
 
 impl Objects {
     /// The object as the webhooks admit it, or the message for its owner's `FailedCreate` event.
-    pub async fn admit_for_controller(&self, request: Request) -> Result<Object, String> {
+    pub async fn admit_for_controller(
+        &self,
+        request: Request,
+        options: WriteOptions,
+    ) -> Result<Object, String> {
         let Request { owner, kind, object: original, .. } = request;
         let (model, view, user) = (Model::builtin(kind), self.store.view(), user_of(owner.kind));
-        let admission =
-            self.admission(&model, Operation::Create, original.namespace(), WriteOptions::default());
+        let admission = self.admission(&model, Operation::Create, original.namespace(), options);
         let (admission, mut new) = (Admission { user: Some(&user), ..admission }, original.clone());
         let admitted = async {
             admission.mutate(&view, None, &mut new).await?;

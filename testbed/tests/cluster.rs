@@ -19,6 +19,8 @@ mod backups;
 mod build_contexts;
 #[path = "cluster/builds.rs"]
 mod builds;
+#[path = "cluster/cautious_failover.rs"]
+mod cautious_failover;
 #[path = "cluster/cli_compatibility.rs"]
 mod cli_compatibility;
 #[path = "cluster/cli_output.rs"]

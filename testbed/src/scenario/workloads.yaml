@@ -52,7 +52,11 @@ spec:
 # Fenced pods that record their progress on their node's disk, where no network fault can hide or delay it.
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: fenced, namespace: chaos}
+metadata:
+  name: fenced
+  namespace: chaos
+  # The hostPath volume holds no data that the pods need, so they do not wait for their node.
+  annotations: {skein.dev/failover-delay: "false"}
 spec:
   serviceName: fenced
   replicas: 2

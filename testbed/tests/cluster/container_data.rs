@@ -91,6 +91,8 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
     assert!(!sh.run("skein image prune -af").contains(&first));
 
     let before = sh.volumes();
+    // Its anonymous volumes would otherwise make it wait five minutes for its node.
+    sh.run("skein annotate pod moves skein.dev/failover-delay=false");
     world.host(2).kill(Kind::Silent).unwrap();
     sh.until("skein inspect -f '{{.State.Status}}' stays moves | xargs", "unknown running");
     sh.until("skein exec moves cat /data/runs", "1");

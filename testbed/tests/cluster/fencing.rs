@@ -11,7 +11,7 @@ use crate::world::World;
 const BEYOND_LEASE: f64 = 14.0;
 
 /// A workload that keeps appending the kernel's uptime, which all hosts share, to `/srv/NAME`.
-fn beating(kind: &str, name: &str, node: &str) -> Value {
+pub fn beating(kind: &str, name: &str, node: &str) -> Value {
     let beat = format!("read now _ </proc/uptime; echo $now >>/srv/{name}");
     workload(
         kind,
@@ -29,7 +29,7 @@ fn uptime() -> f64 {
     std::fs::read_to_string("/proc/uptime").unwrap().split(' ').next().unwrap().parse().unwrap()
 }
 
-fn last_beat(world: &World, index: usize, name: &str) -> f64 {
+pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
     beats(world, index, name).last().copied().unwrap_or(0.0)
 }
 
@@ -49,7 +49,7 @@ fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize)
 }
 
 /// When the replacement first ran.
-fn first_beat_elsewhere(world: &World, victim: usize, name: &str) -> f64 {
+pub fn first_beat_elsewhere(world: &World, victim: usize, name: &str) -> f64 {
     let first = || {
         (0..3).filter(|index| *index != victim).find_map(|index| beats(world, index, name).first().copied())
     };

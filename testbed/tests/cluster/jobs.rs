@@ -1,5 +1,6 @@
 //! Jobs count every pod exactly once.
 
+use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 use testbed::Kind;
 
@@ -124,6 +125,9 @@ fn a_node_is_killed(world: &World, index: usize) {
         node,
         &[("again", json!({})), ("once", json!({"backoffLimit": 0})), ("free", ignoring_disruptions())],
     );
+    for name in ["again", "once", "free"] {
+        world.run(0, &["skein", "annotate", "job", name, &format!("{FAILOVER_DELAY}=false")]);
+    }
     world.host(index).kill(Kind::Silent).unwrap();
     until_replaced(world, "again", node, 1);
     until_replaced(world, "free", node, 0);

@@ -1,13 +1,16 @@
 //! A short network partition does not harm workloads.
 
+use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 
 use crate::world::{World, app};
 
 /// A workload of one pod that runs a shell line. It prefers `node`, and has the host's `/srv` at `/srv`.
+/// That is only for the test to read, so the pod does not wait for a dead node.
 pub fn workload(kind: &str, name: &str, node: &str, line: &str) -> Value {
     let mut workload = app(name, 1);
     workload["kind"] = json!(kind);
+    workload["metadata"]["annotations"] = json!({FAILOVER_DELAY: "false"});
     let spec = &mut workload["spec"]["template"]["spec"];
     let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
     let preference = json!([{"weight": 100, "preference": {"matchExpressions": [rule]}}]);

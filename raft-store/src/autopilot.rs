@@ -188,8 +188,7 @@ impl Inputs<'_> {
         // they are promoted first.
         let successors =
             wanted.intersection(&now).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
-        let held = |id: &&NodeId| self.peer(**id).map_or(0, |peer| peer.matched);
-        match successors.max_by_key(held) {
+        match successors.max_by_key(|id| self.rank_as_heir(**id)) {
             Some(heir) => Some(Next::HandOver(*heir)),
             None => self.change(&now, &now.union(wanted).copied().collect()),
         }
@@ -264,9 +263,16 @@ impl Inputs<'_> {
         let others = self.status.voters.iter().copied().filter(|id| *id != self.status.id);
         let fit =
             others.filter(|id| !self.is_avoided(*id) && self.acknowledges(*id) && !self.lost.contains(id));
-        let held = |id: &NodeId| self.peer(*id).map_or(0, |peer| peer.matched);
-        let heir = fit.max_by_key(held).filter(|_| self.is_avoided(self.status.id));
+        let heir = fit.max_by_key(|id| self.rank_as_heir(*id)).filter(|_| self.is_avoided(self.status.id));
         heir.map(Next::HandOver)
+    }
+
+    /// A voter that only keeps its vote for lack of a replacement ranks last. Among equals, the longest log wins.
+    fn rank_as_heir(&self, id: NodeId) -> (bool, u64) {
+        let is_fit = self.listed.get(&id).is_some_and(|voter| !voter.dead && !voter.avoid_as_voter);
+        let matched = self.peer(id).map_or(0, |peer| peer.matched);
+
+        (is_fit, matched)
     }
 
     /// The largest odd number of voters that the live nodes can provide. Three never shrinks to one.

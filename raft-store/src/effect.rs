@@ -206,6 +206,8 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// This replica's feed, if it has one.
     pub fed_by: Option<FedBy>,
+    /// Whether it is receiving or loading a snapshot, during which its applied index does not advance.
+    pub is_loading_snapshot: bool,
     /// The number of subscribers that this replica feeds.
     pub feeds: usize,
     /// The last feeder whose data differed from this replica's, and the index of the difference.

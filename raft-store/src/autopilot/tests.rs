@@ -45,6 +45,7 @@ impl Bed {
             refused_messages: 0,
             peers: (2..=voters).map(peer).collect(),
             fed_by: None,
+            is_loading_snapshot: false,
             feeds: 0,
             diverged: None,
         };

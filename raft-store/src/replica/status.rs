@@ -34,6 +34,7 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
             commit: news.commit,
             silent_ms: replica.now.since(heard),
         }),
+        is_loading_snapshot: replica.growing.is_some() || replica.installing.is_some(),
         feeds: replica.feeder.feeds(),
         diverged: replica.follower.diverged,
     }

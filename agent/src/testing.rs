@@ -119,3 +119,9 @@ fn kind(name: &str) -> &'static Kind {
 fn key(object: &Object) -> String {
     keys::object(kind(object.kind()), object.namespace(), object.name())
 }
+
+/// The seeds of a simulation. `SKEIN_MEMBERS_SEEDS` raises their number.
+pub fn seeds(count: u64) -> std::ops::Range<u64> {
+    let wanted = std::env::var("SKEIN_MEMBERS_SEEDS").map_or(0, |count| count.parse().unwrap());
+    0..count.max(wanted)
+}

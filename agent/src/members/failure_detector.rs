@@ -1,6 +1,9 @@
-//! The leader's driver of [`crate::members::liveness`], which decides whether a node is dead.
+//! The leader's driver of [`crate::members::liveness`], which decides whether a node is dead, and of [`ordering`], which decides
+//! when that is stored.
 //!
 //! Decisions are written with the leader's epoch, so those of a deposed leader are rejected.
+
+mod ordering;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,81 +19,81 @@ use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::identity::roster::{Member, PREFIX, in_view};
-use crate::members::liveness::{Effect, Input, Liveness};
+use crate::members::liveness;
 use crate::members::probe::Pings;
 use crate::members::{eviction_pause, upgrading};
 use crate::mesh::wire::{Found, Request, Response};
 use crate::store::{Store, TransactionBuilder, decode_object};
 use crate::timing;
 use control::health::{self, Health};
-
-/// Ticks after which the core's state is compared with the store, even if nothing has changed.
-const RECHECK_TICKS: u32 = 3;
+use ordering::{Detector, Effect, Input, Write};
 
 /// Runs while this node is the leader.
 pub async fn lead(cluster: &Arc<Cluster>, pings: &Arc<Pings>, epoch: Epoch) {
-    let mut core = Liveness::new();
+    let mut core = Detector::default();
     let (reports, mut reported) = mpsc::unbounded_channel();
     let mut suspects = cluster.suspects.clone();
     let mut changes =
         cluster.store.subscribe().prefix(PREFIX).kinds(&[Node::KIND]).key(eviction_pause::KEY).membership();
     let mut voters = Vec::new();
-    // Whether all decisions have been stored.
-    let mut written = true;
-    let mut ticks_since_reload = 0;
+
     // Created outside the loop, so that frequent changes cannot postpone the tick.
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     suspects.mark_changed();
+
     loop {
         let input = tokio::select! {
             report = reported.recv() => match report {
-                Some(report) => report,
+                Some(report) => Input::Liveness(report),
                 None => return,
             },
-            _ = suspects.changed() => Input::Suspects(suspects.borrow_and_update().clone()),
+            _ = suspects.changed() => {
+                Input::Liveness(liveness::Input::Suspects(suspects.borrow_and_update().clone()))
+            }
             Ok(()) = changes.changed() => {
                 voters = changes.view().members().voters.clone();
-                written = true;
-                members_input(&cluster.store)
+                Input::Liveness(members_input(&cluster.store))
             }
             _ = ticks.tick() => {
-                // Voters change without a change of any object.
-                let now = cluster.store.view().members().voters.clone();
-                let same = std::mem::replace(&mut voters, now) == voters;
-                ticks_since_reload += 1;
-                if same && (written && ticks_since_reload < RECHECK_TICKS || cluster.store.disk_full_error().is_some()) {
-                    Input::Tick
-                } else {
-                    // Reloading from the store makes the core repeat any decision that was not stored.
-                    (written, ticks_since_reload) = (true, 0);
-                    members_input(&cluster.store)
+                let before = std::mem::replace(&mut voters, cluster.store.view().members().voters.clone());
+                Input::Tick {
+                    have_voters_changed: before != voters,
+                    are_writes_blocked: cluster.store.disk_full_error().is_some(),
                 }
             }
         };
-        for effect in core.handle(clock::millis(), input) {
-            match effect {
-                Effect::Probe { inquiry, voter, node } => {
-                    spawn_probe(cluster.clone(), pings.clone(), inquiry, voter, node, reports.clone())
-                }
-                // Skipped if the eviction pause that this failure caused was not stored.
-                Effect::Dead(node) => written = written && declare(cluster, epoch, node, Health::Dead).await,
-                Effect::Away(node) => {
-                    written = written && declare(cluster, epoch, node, Health::AgentDown).await
-                }
-                Effect::Deferred(node) => {
-                    let node = cluster.roster.get(node).map(|member| member.name).unwrap_or_default();
-                    info!(%node, timeout = ?upgrading::DEATH_SILENCE, "unreachable during its upgrade: not declared dead yet");
-                }
-                Effect::EvictionPause(on) => {
-                    written = written && write_pause(&cluster.store, epoch, on).await
+
+        let mut next = Some(input);
+        while let Some(input) = next.take() {
+            for effect in core.handle(clock::millis(), input) {
+                match effect {
+                    Effect::Probe { inquiry, voter, node } => {
+                        spawn_probe(cluster.clone(), pings.clone(), inquiry, voter, node, reports.clone());
+                    }
+                    Effect::Deferred(node) => {
+                        let node = cluster.mesh.name_of(node);
+                        info!(%node, timeout = ?upgrading::DEATH_SILENCE, "unreachable during its upgrade: not declared dead yet");
+                    }
+                    Effect::Store(write) => {
+                        next = Some(Input::Stored { succeeded: store(cluster, epoch, write).await })
+                    }
+                    Effect::Reload => next = Some(Input::Liveness(members_input(&cluster.store))),
                 }
             }
         }
     }
 }
 
-fn members_input(store: &Store) -> Input {
+async fn store(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
+    match write {
+        Write::Dead(node) => declare(cluster, epoch, node, Health::Dead).await,
+        Write::Away(node) => declare(cluster, epoch, node, Health::AgentDown).await,
+        Write::EvictionPause(on) => write_pause(&cluster.store, epoch, on).await,
+    }
+}
+
+fn members_input(store: &Store) -> liveness::Input {
     let view = store.view();
     let members = in_view(&view);
     let (millis, now) = (clock::millis(), clock::wall());
@@ -105,7 +108,7 @@ fn members_input(store: &Store) -> Input {
     let with_health = |health| written.iter().filter(move |(_, node)| Health::of(node) == health);
     let died = |node: &Object| at(health::unreachable_since(node).map_or(wall, |time| time.as_millisecond()));
     let pause = eviction_pause::in_view(&view);
-    Input::Members {
+    liveness::Input::Members {
         dead: with_health(Health::Dead).map(|(id, node)| (*id, died(node))).collect(),
         away: with_health(Health::AgentDown).map(|(id, _)| *id).collect(),
         upgrading: written
@@ -136,7 +139,7 @@ fn spawn_probe(
     inquiry: u64,
     voter: NodeId,
     node: NodeId,
-    reports: mpsc::UnboundedSender<Input>,
+    reports: mpsc::UnboundedSender<liveness::Input>,
 ) {
     spawn(async move {
         let found = probe(&cluster, &pings, voter, node).await;
@@ -144,7 +147,7 @@ fn spawn_probe(
             let name = |id| cluster.roster.get(id).map(|member| member.name).unwrap_or_default();
             info!(node = %name(node), voter = %name(voter), "a voter reached the suspected node: it is not dead");
         }
-        let _ = reports.send(Input::Report { inquiry, voter, found });
+        let _ = reports.send(liveness::Input::Report { inquiry, voter, found });
     });
 }
 

@@ -1,21 +1,23 @@
-//! The driver of [`raft_store::autopilot`], which chooses the voters.
+//! The driver of [`planner`], which chooses the voters.
 //!
-//! Passes it the zones and drains from the Node objects and the configured number of voters, and applies its
+//! Passes it the zones, drains and health from the Node objects and the configured number of voters, and applies its
 //! Raft membership changes.
 
 pub(crate) mod advice;
+mod planner;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::keys;
 use api::typed::Node;
-use raft_store::autopilot::{Autopilot, Candidate, Next};
-use raft_store::{Epoch, MemberChange, Millis, NodeId, Status, View};
+use raft_store::autopilot::{Candidate, Next};
+use raft_store::{Epoch, NodeId, View};
 use serde_json::Value;
 use tracing::info;
 
 use crate::clock;
+use crate::cluster::Cluster;
 use crate::identity::roster::{Member, PREFIX, Roster, in_view};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::holders::Keys;
@@ -23,6 +25,7 @@ use crate::keyring::keeper::{Keeper, key_of};
 use crate::keyring::{self, Ring};
 use crate::store::{PrefixChanges, decode_object};
 use control::health::{Health, nodes_with_health};
+use planner::{Planner, Situation};
 
 /// The key of the operator's fixed number of voters. If it is absent, the number is chosen automatically.
 pub const PINNED: &str = "s/voters";
@@ -31,17 +34,13 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 /// Set on a Node by `skein node drain`. The node then also stops being a voter.
 pub const DRAIN: &str = "skein.dev/drain";
 
-/// The polling interval while a change is in progress. A learner catches up without any change to the state.
-const INTERVAL: Duration = Duration::from_millis(250);
-/// The polling interval when the voters are settled and the state does not change.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits how often a constantly changing state is checked.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs while this node is the leader.
 pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
     let cluster = &keyring.cluster;
-    let mut autopilot = Autopilot::new();
+    let mut planner = Planner::default();
     let mut keeper = Keeper::default();
     let mut changes = cluster
         .store
@@ -56,70 +55,53 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
     let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, nodes.as_str()]);
     let mut members: Vec<Candidate> = Vec::new();
     let mut held = Keys::new();
-    // The autopilot's clock is slowed by the timeout factor, which stretches all its timeouts.
-    let (mut now, mut counted) = (Millis(clock::millis()), clock::millis());
+
     loop {
-        let (mut interval, factor) = (INTERVAL, u64::from(crate::timing::factor()));
         let view = changes.view();
         if prefix_changes.has_changed(&view) {
             members = candidates(&view);
             held = Ring::in_view(&view).map(|ring| ring.held()).unwrap_or_default();
         }
+
+        let mut interval = planner::INTERVAL;
         if let Some(status) = cluster.store.status().await {
-            let passed = (clock::millis() - counted) / factor;
-            (now, counted) = (Millis(now.0 + passed), counted + passed * factor);
-            let responds = |id| status.peers.iter().any(|peer| peer.id == id && peer.recent_active);
-            let is_available =
-                |id| if status.voters.contains(&id) { responds(id) } else { !autopilot.rests(id) };
-            let mut members = preferring_holders(&members, &held, cluster.me(), &status.voters, is_available);
-            // Their Nodes report this too, but only if that could still be written.
-            let full = cluster.store.full_disks();
-            members.iter_mut().for_each(|member| member.avoid_as_voter |= full.contains(&member.id));
-            let next = autopilot.next(now, &members, pinned(&view), &status);
-            let promoting = promoting(&next);
-            let sealed = keeper.reconcile(keyring, epoch, &view, &promoting).await;
-            match &next {
-                Next::Nothing => {}
-                // Any voter may become the leader, and the leader must be able to open the keyring.
-                Next::Change(_) if !sealed => {}
-                Next::HandOver(to) => {
-                    info!(to = %name(&cluster.roster, *to), "transferring leadership: this node is drained, has a full disk, or is about to stop being a voter");
-                    cluster.store.input(raft_store::Input::TransferLeadership { to: *to });
-                }
-                Next::Change(changes) => {
-                    let outcome = cluster.store.change_members(changes.clone()).await;
-                    if next != previous {
-                        info!(?changes, ?outcome, "changing the Raft membership");
-                    }
-                }
-            }
-            if sealed && next == Next::Nothing && is_settled(&status, &members) {
-                interval = IDLE_INTERVAL;
-            }
-            previous = next;
+            let situation = Situation {
+                status: &status,
+                members: &members,
+                held: &held,
+                full_disks: &cluster.store.full_disks(),
+                pinned: pinned(&view),
+                timeout_factor: crate::timing::factor(),
+            };
+            let proposal = planner.propose(clock::millis(), &situation);
+            let is_sealed = keeper.reconcile(keyring, epoch, &view, &proposal.promoting()).await;
+            let plan = proposal.approve(is_sealed);
+
+            perform(cluster, &plan.next, plan.next == previous).await;
+            interval = plan.interval;
+            previous = plan.next;
         }
+
         if tokio::time::timeout(interval, changes.changed()).await.is_ok() {
             tokio::time::sleep(MIN_INTERVAL).await;
         }
     }
 }
 
-/// Whether everything that the autopilot could be waiting for would also change the state.
-fn is_settled(status: &Status, members: &[Candidate]) -> bool {
-    !status.joint
-        && status.learners.is_empty()
-        && status.peers.iter().all(|peer| peer.recent_active)
-        && !members.iter().any(|member| member.dead)
-}
-
-/// The nodes that are about to be promoted.
-fn promoting(next: &Next) -> BTreeSet<NodeId> {
-    let Next::Change(changes) = next else { return BTreeSet::new() };
-    let voter = |change: &MemberChange| match change {
-        MemberChange::AddVoter(id) => Some(*id),
-        MemberChange::AddLearner(_) | MemberChange::Remove(_) => None,
-    };
-    changes.iter().filter_map(voter).collect()
+async fn perform(cluster: &Cluster, next: &Next, is_repeated: bool) {
+    match next {
+        Next::Nothing => {}
+        Next::HandOver(to) => {
+            info!(to = %name(&cluster.roster, *to), "transferring leadership: this node is drained, has a full disk, or is about to stop being a voter");
+            cluster.store.input(raft_store::Input::TransferLeadership { to: *to });
+        }
+        Next::Change(changes) => {
+            let outcome = cluster.store.change_members(changes.clone()).await;
+            if !is_repeated {
+                info!(?changes, ?outcome, "changing the Raft membership");
+            }
+        }
+    }
 }
 
 fn name(roster: &Roster, id: NodeId) -> String {
@@ -137,7 +119,7 @@ pub fn eligible(view: &View) -> usize {
     in_view(view).iter().filter(|member| !member.no_voter).count()
 }
 
-/// The members as the core sees them.
+/// The members as the core sees them. A stale node stores nothing, so it is replaced like a dead one.
 pub fn candidates(view: &View) -> Vec<Candidate> {
     let dead = nodes_with_health(view, |health| health != Health::Healthy);
     in_view(view).iter().map(|member| candidate(view, member, &dead)).collect()
@@ -160,31 +142,6 @@ fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate
         // A live node recreates its Node object within a second or two.
         dead: node.is_none() || dead.contains(&member.name),
     }
-}
-
-/// A leader that cannot open the keyring, as after a recovery from an observer's log, steps aside for a
-/// member that can. That member is promoted first, becomes the leader, and seals the keyring to the others.
-/// If it does not catch up, the others are promoted meanwhile, and from then on it is preferred only if it is
-/// a voter.
-fn preferring_holders(
-    members: &[Candidate],
-    held: &Keys,
-    leader: NodeId,
-    voters: &[NodeId],
-    is_available: impl Fn(NodeId) -> bool,
-) -> Vec<Candidate> {
-    let fit = |member: &Candidate| {
-        let id = member.id;
-        let preferred = held.contains_key(&id) && (voters == [leader] || voters.contains(&id));
-        preferred && member.may_vote && !member.dead && !member.avoid_as_voter && is_available(id)
-    };
-    let step_aside = !held.contains_key(&leader) && members.iter().any(fit);
-    let avoid_as_voter =
-        |member: &Candidate| member.avoid_as_voter || (step_aside && !held.contains_key(&member.id));
-    members
-        .iter()
-        .map(|member| Candidate { avoid_as_voter: avoid_as_voter(member), ..member.clone() })
-        .collect()
 }
 
 /// Parses the operator's number of voters: `auto`, 1, 3, 5 or 7.
@@ -240,29 +197,5 @@ mod tests {
         assert_eq!(plain.iter().map(|one| one.avoid_as_voter).collect::<Vec<_>>(), [false, true, true]);
         let drained = candidates_with(json!({"annotations": {DRAIN: "now"}}));
         assert!(drained[0].avoid_as_voter && drained[0].zone.is_empty());
-    }
-
-    #[test]
-    fn a_keyring_holder_replaces_a_leader_that_cannot_open_it() {
-        let candidate = |id| Candidate {
-            id: NodeId(id),
-            zone: String::new(),
-            may_vote: true,
-            avoid_as_voter: false,
-            dead: id == 3,
-        };
-        let members: Vec<Candidate> = (1..=4).map(candidate).collect();
-        let avoid_as_voter = |voters: &[u64], held: &[u64], is_available: bool| {
-            let held = held.iter().map(|id| (NodeId(*id), [0; 32])).collect();
-            let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-            let seen = preferring_holders(&members, &held, NodeId(1), &voters, |_| is_available);
-            seen.into_iter().filter(|one| one.avoid_as_voter).map(|one| one.id.0).collect::<Vec<_>>()
-        };
-        assert_eq!(avoid_as_voter(&[1], &[2, 3], true), [1, 4]);
-        assert_eq!(avoid_as_voter(&[1, 2], &[2, 3], true), [1, 4], "until the holder is the leader");
-        assert_eq!(avoid_as_voter(&[1], &[1, 2], true), [0; 0], "the leader is a holder, so all may vote");
-        assert_eq!(avoid_as_voter(&[1], &[3], true), [0; 0], "the only holder is dead");
-        assert_eq!(avoid_as_voter(&[1], &[2], false), [0; 0], "the holder did not catch up, so others vote");
-        assert_eq!(avoid_as_voter(&[1, 4], &[2], true), [0; 0], "and they remain voters");
     }
 }

@@ -160,6 +160,8 @@ pub const PATH_PROBE_SPACING: Duration = ms(20);
 pub const READINESS: Stretched = Stretched(ms(2_000));
 /// Interval at which a node checks whether it has been removed.
 pub const REMOVAL_CHECK: Duration = ms(1_000);
+/// How long a request to a webhook may go unacknowledged before another endpoint is tried.
+pub const WEBHOOK_ACKNOWLEDGEMENT: Stretched = Stretched(ms(2_000));
 /// Timeout for a node to admit and prepare a drill.
 pub const DRILL_START: Duration = ms(15_000);
 /// How long a node has to confirm that its drill was stopped, which includes the start of its agent.

@@ -1,7 +1,7 @@
 //! The HTTPS client for the cluster's extensions: admission webhooks, conversion webhooks and aggregated APIs.
 //!
-//! A Service is reached at one of its ready endpoints, and must prove the name `NAME.NAMESPACE.svc`. Redirects are
-//! not followed.
+//! A Service is reached at one of its ready endpoints, and must prove the name `NAME.NAMESPACE.svc`. Endpoints on nodes
+//! that this node cannot reach are tried last. Redirects are not followed.
 
 mod endpoints;
 mod pool;
@@ -16,6 +16,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
 use raft_store::View;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -24,8 +25,9 @@ use tokio_rustls::client::TlsStream;
 use crate::clock::spawn;
 use crate::identity::credential::Credential;
 use crate::store::Store;
+use crate::timing;
 use endpoints::Address;
-pub use endpoints::{Place, Unreachable};
+pub use endpoints::{Place, Unreachable, avoid_nodes};
 pub use tls::Trust;
 
 /// The limit of a response, in addition to twice the size of its request.
@@ -92,15 +94,24 @@ impl Peer {
     }
 
     async fn exchange(&self, view: &View, request: &Request<Bytes>) -> Result<(StatusCode, Bytes), String> {
-        let addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
-        // The server may have closed an idle connection just now.
-        if let Some(mut idle) = addresses.first().and_then(|address| pool::take(&self.key(address)))
-            && let Ok(response) = self.send(&mut idle, request).await
-        {
-            pool::put(self.key(&addresses[0]), idle);
-            return Ok(response);
+        let mut addresses = self.place.addresses(view).map_err(|why| why.to_string())?;
+        let has_alternatives = addresses.len() > 1;
+
+        if let Some(mut idle) = addresses.first().and_then(|address| pool::take(&self.key(address))) {
+            match self.send(&mut idle, request).await {
+                Ok(response) => {
+                    pool::put(self.key(&addresses[0]), idle);
+                    return Ok(response);
+                }
+                // The server has closed the idle connection just now, or the path to it has broken.
+                Err(_) => addresses.rotate_left(1),
+            }
         }
+
         let (address, stream) = self.connect_to(addresses).await?;
+        if has_alternatives {
+            fail_when_unacknowledged(stream.get_ref().0)?;
+        }
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
         // Ends when the sender is dropped, or the server closes the connection.
@@ -154,4 +165,13 @@ impl Peer {
         }
         Err(format!("cannot connect to {}: {failure}", self.place.authority()))
     }
+}
+
+/// Makes a connection fail once its path has broken, so that the request still has time for another endpoint. A slow server
+/// is not affected, because its kernel acknowledges the request.
+fn fail_when_unacknowledged(stream: &TcpStream) -> Result<(), String> {
+    let limit_ms = u32::try_from(timing::WEBHOOK_ACKNOWLEDGEMENT.get().as_millis()).unwrap_or(u32::MAX);
+
+    setsockopt(stream, sockopt::TcpUserTimeout, &limit_ms)
+        .map_err(|error| format!("cannot set the connection's timeout: {error}"))
 }

@@ -100,6 +100,7 @@ pub(super) async fn start(
 
     let (pings, lifecycle) = (Arc::new(Pings::new(*cluster.network())), Lifecycle::default());
     let paths = fabric::paths::start(&cluster, &pings);
+    crate::webhooks::avoid_nodes(roster.clone(), paths.avoided.clone());
     let sources = Sources {
         me,
         settings: fabric::Settings {

@@ -1,14 +1,34 @@
 //! Finds the addresses of a Service's ready endpoints, or of a URL's host.
 
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+
 use api::keys;
 use api::typed::{AddressType, EndpointSlice, Protocol, Service, ServiceType};
-use raft_store::View;
+use raft_store::{NodeId, View};
+use tokio::sync::watch;
 
 use crate::clock;
+use crate::identity::roster::Roster;
 use crate::store::shared_object;
 
 /// A host name or IP address, and a port.
 pub type Address = (String, u16);
+
+/// The nodes that this node suspects or cannot reach. Like the connection pool, they are global to the process.
+static AVOIDED: OnceLock<(Roster, watch::Receiver<BTreeSet<NodeId>>)> = OnceLock::new();
+
+/// From now on, endpoints on these nodes are used only if the others fail, as by Services.
+pub fn avoid_nodes(roster: Roster, nodes: watch::Receiver<BTreeSet<NodeId>>) {
+    let _ = AVOIDED.set((roster, nodes));
+}
+
+fn avoided_nodes() -> BTreeSet<String> {
+    let Some((roster, nodes)) = AVOIDED.get() else { return BTreeSet::new() };
+    let nodes = nodes.borrow().clone();
+
+    nodes.into_iter().filter_map(|id| Some(roster.get(id)?.name)).collect()
+}
 
 #[derive(Debug, Clone)]
 pub enum Place {
@@ -49,8 +69,12 @@ impl Place {
         }
     }
 
-    /// The addresses to try, starting at a random one. Never empty.
+    /// The addresses to try, starting at a random one. Those on avoided nodes come last. Never empty.
     pub fn addresses(&self, view: &View) -> Result<Vec<Address>, Unreachable> {
+        self.addresses_avoiding(view, &avoided_nodes())
+    }
+
+    fn addresses_avoiding(&self, view: &View, nodes: &BTreeSet<String>) -> Result<Vec<Address>, Unreachable> {
         let (namespace, name, port) = match self {
             Place::Host { name, port } => return Ok(vec![(name.clone(), *port)]),
             Place::Service { namespace, name, port } => (namespace, name, *port),
@@ -72,7 +96,9 @@ impl Place {
         let entries = view.prefix(prefix.as_bytes(), None);
         let entries = entries
             .filter(|entry| str::from_utf8(entry.value()).is_ok_and(|text| text.contains(name.as_str())));
-        let mut addresses = Vec::new();
+
+        let mut preferred = Vec::new();
+        let mut avoided = Vec::new();
         for object in entries.filter_map(shared_object) {
             let slice = EndpointSlice::of(&object);
             let is_own = object.label("kubernetes.io/service-name") == Some(name.as_str())
@@ -80,13 +106,51 @@ impl Place {
             let target = slice.ports().find(|one| is_own && one.name().unwrap_or("") == port_name);
             let Some(target) = target.and_then(|one| u16::try_from(one.port()?).ok()) else { continue };
             let ready = slice.endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
-            addresses.extend(
-                ready.filter_map(|endpoint| Some((endpoint.addresses().next()?.to_string(), target))),
-            );
+            for endpoint in ready {
+                let is_avoided = endpoint.node_name().is_some_and(|node| nodes.contains(node));
+                let list = if is_avoided { &mut avoided } else { &mut preferred };
+                list.extend(endpoint.addresses().next().map(|address| (address.to_string(), target)));
+            }
         }
-        let first =
-            clock::random_u64().checked_rem(addresses.len() as u64).ok_or(Unreachable::Endpoints(id))?;
-        addresses.rotate_left(first as usize);
-        Ok(addresses)
+
+        for list in [&mut preferred, &mut avoided] {
+            let first = clock::random_u64().checked_rem(list.len() as u64).unwrap_or(0);
+            list.rotate_left(first as usize);
+        }
+        preferred.append(&mut avoided);
+
+        if preferred.is_empty() { Err(Unreachable::Endpoints(id)) } else { Ok(preferred) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::Bed;
+
+    #[test]
+    fn endpoints_on_avoided_nodes_are_tried_last() {
+        let mut bed = Bed::new(&["host1"]);
+        bed.create("Service", json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}}));
+        let endpoint =
+            |number| json!({"addresses": [format!("10.42.{number}.2")], "nodeName": format!("host{number}")});
+        let slice = json!({
+            "metadata": {"name": "hook-1", "labels": {"kubernetes.io/service-name": "hook"}},
+            "addressType": "IPv4", "ports": [{"port": 8443}], "endpoints": [endpoint(1), endpoint(2), endpoint(3)],
+        });
+        bed.create("EndpointSlice", slice);
+
+        let place = Place::service("default", "hook", None);
+        let addresses = |avoided: &[&str]| {
+            let avoided = avoided.iter().map(|name| name.to_string()).collect();
+            place.addresses_avoiding(&bed.view(), &avoided).unwrap()
+        };
+
+        for _ in 0..20 {
+            assert_eq!(addresses(&["host1"])[2], ("10.42.1.2".to_string(), 8443));
+        }
+        assert_eq!(addresses(&["host1", "host2", "host3"]).len(), 3, "they are better than none");
     }
 }

@@ -2,6 +2,8 @@
 
 #[path = "admission/aggregation.rs"]
 mod aggregation;
+#[path = "admission/broken_paths.rs"]
+mod broken_paths;
 #[path = "admission/conversion.rs"]
 mod conversion;
 #[path = "admission/quotas.rs"]
@@ -64,6 +66,7 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     broken_webhooks_follow_their_failure_policy(world, server);
     webhooks_see_subresources_and_other_versions(world, server);
     guards_judge_mutated_pods(world, server);
+    broken_paths::another_endpoint_answers_in_time(world, server);
     quotas::are_exact_under_concurrent_writes(world);
     aggregation::forwards_authorized_requests(world, server);
     aggregation::leaves_the_metrics_api_alone(world);

@@ -14,7 +14,7 @@ pub(crate) mod restic;
 pub(crate) mod restores;
 pub(crate) mod runs;
 mod selection;
-mod settings;
+pub(crate) mod settings;
 mod sys;
 
 use std::io;

@@ -124,6 +124,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::NewEpoch { epoch: 2, members: "[]".into() },
         Request::Await { epoch: 1 << 33, instead_of: vec![1 << 32] },
         Request::Marks,
+        Request::Progress { node: 77 },
         Request::StartDrill(b"{}".to_vec()),
         Request::StopDrill { id: text() },
         Request::SignToken(b"{}".to_vec()),
@@ -147,6 +148,7 @@ fn responses() -> Vec<Vec<u8>> {
         Response::Marks(vec![0; 34]),
         Response::Doubled("a and b".into()),
         Response::InEpoch(3),
+        Response::Progress(wire::Progress { applied: 1 << 33, is_loading: true }),
         Response::NotPulled { why: "why".into(), settled: true },
         Response::PullProgress(b"[]".to_vec()),
     ];

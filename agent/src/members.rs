@@ -1,6 +1,6 @@
 //! Cluster membership: joining and removal, gossip, failure detection and the choice of voters.
 //!
-//! Whether a node is alive is decided in [`crate::members::liveness`].
+//! Whether a node is alive is decided in [`crate::members::liveness`], and whether it is fit in [`crate::members::fitness`].
 
 pub(crate) mod address;
 pub(crate) mod advertised;
@@ -10,6 +10,7 @@ pub(crate) mod encryption;
 pub(crate) mod eviction_pause;
 pub(crate) mod failure_detector;
 pub(crate) mod feed_candidates;
+pub(crate) mod fitness;
 pub(crate) mod gossip;
 pub(crate) mod incarnations;
 pub(crate) mod join;

@@ -57,6 +57,10 @@ pub const GOSSIP_EXCHANGE: Duration = ms(10_000);
 pub const DEATH_PROBE_INTERVAL: Duration = ms(100);
 /// How long direct probes must go unanswered before a node is declared dead.
 pub const DEATH_SILENCE: Stretched = Stretched(ms(800));
+/// Interval at which the leader judges the nodes' fitness. Its timeouts are in `members/fitness/verdict.rs`.
+pub const FITNESS_ROUND: Duration = ms(1_000);
+/// Timeout for a node to report how much of the log it has applied.
+pub const PROGRESS_REQUEST: Stretched = Stretched(ms(1_000));
 /// Node failures within this window count towards the eviction pause.
 pub const EVICTION_PAUSE_WINDOW: Duration = ms(60_000);
 /// The eviction pause ends after this long without a change.

@@ -20,6 +20,7 @@ pub mod document;
 pub mod duration;
 pub mod errors;
 pub mod first_status;
+pub mod fitness;
 pub mod idle;
 pub mod indexes;
 pub mod ingress;

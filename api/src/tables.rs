@@ -282,6 +282,9 @@ pub fn node(object: &Object, now: Timestamp) -> Vec<Value> {
         Some(_) if ready.is_some_and(|ready| ready["reason"] == "AgentAway") => {
             "NotReady,AgentAway".to_string()
         }
+        Some("False") if let Some(cause) = crate::fitness::Cause::of(object) => {
+            format!("NotReady,{}", cause.reason())
+        }
         Some(_) => "NotReady".to_string(),
         None => "Unknown".to_string(),
     };

@@ -1,7 +1,7 @@
 //! The Services that expose the API: `kubernetes` in the `default` namespace for pods, and the LoadBalancer Service of
 //! the stable API address, if one is set.
 //!
-//! Keeps them at reserved ClusterIPs, with the nodes whose agents are reachable as their endpoints.
+//! Keeps them at reserved ClusterIPs, with the fit nodes whose agents are reachable as their endpoints.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -165,7 +165,8 @@ fn endpoints_by_port(cx: &Context<'_>, view: &View) -> BTreeMap<i64, Vec<Value>>
         let Ok(Member { name, address, api_port: port }) = serde_json::from_slice(entry.value()) else {
             continue;
         };
-        if address.is_ipv4() && !nodes::is_unreachable(cx.cache, &name) {
+        let is_fit = nodes::unfit_cause(cx.cache, &name).is_none();
+        if address.is_ipv4() && is_fit && !nodes::is_unreachable(cx.cache, &name) {
             let conditions = json!({"ready": true, "serving": true, "terminating": false});
             let endpoint = json!({"addresses": [address.ip()], "conditions": conditions, "nodeName": name});
             by_port.entry(port).or_default().push(endpoint);

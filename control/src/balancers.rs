@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use api::balancer::{self, HOLDER, request};
+use api::fitness::Cause;
 use api::typed::ConditionStatus::{False, True};
 use api::typed::{Endpoint, EndpointSlice, Node, Service, TrafficPolicy};
 use api::{Object, api_address};
@@ -151,13 +152,18 @@ fn holder<'a>(
         let penalty = if is_ingress || is_api { unreachable.len() } else { reaches_none.into() };
         (unreached.contains(node.name()), penalty)
     };
-    let eligible =
-        nodes().filter(|node| conditions::is_true(node, "Ready") && node.label(EXCLUDE_LABEL).is_none());
+    // An unfit node gets no address, and keeps one only if a `Local` Service has no endpoint on a fit node.
+    let may_hold = |node: &Object| {
+        let is_holder = Some(node.name()) == current;
+        conditions::is_true(node, "Ready") || (is_holder && health::is_in_service(node))
+    };
+    let eligible = nodes().filter(|node| may_hold(node) && node.label(EXCLUDE_LABEL).is_none());
     let best = eligible.min_by_key(|node| {
         let (name, is_cordoned) = (node.name(), Node::of(node).spec().unschedulable());
         let has_no_endpoint = !serving.contains(name);
         (
             is_local && has_no_endpoint,
+            Cause::of(node).is_some(),
             reachability_penalty(node),
             is_cordoned,
             Some(name) != current,

@@ -9,9 +9,10 @@ pub mod network;
 use std::collections::BTreeMap;
 
 use api::Object;
+use api::fitness::Cause;
 use api::typed::{
     Container, DiscoveryEndpointPort, Endpoint, EndpointSlice, Pod, Protocol, Service, ServicePort,
-    ServiceType,
+    ServiceType, TrafficPolicy,
 };
 use serde_json::{Value, json};
 
@@ -77,12 +78,31 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
 }
 
 /// An endpoint's conditions. A terminating pod is never ready.
-fn conditions(cx: &Context<'_>, service: &Object, pod: &PodInfo) -> Value {
+fn conditions(cx: &Context<'_>, service: &Object, pod: &PodInfo, avoids_unfit_nodes: bool) -> Value {
     let publishes_unready = Service::of(service).spec().publish_not_ready_addresses();
-    let is_node_alive = !nodes::is_lost(cx.cache, &pod.node);
-    let serving = pod.is_ready() && is_node_alive;
-    let ready = (serving || (publishes_unready && is_node_alive)) && !pod.deleting;
+    let is_avoided = avoids_unfit_nodes && is_on_unfit_node(cx, pod);
+    let is_node_usable = !nodes::is_lost(cx.cache, &pod.node) && !is_avoided;
+
+    let serving = pod.is_ready() && is_node_usable;
+    let ready = (serving || (publishes_unready && is_node_usable)) && !pod.deleting;
     json!({"ready": ready, "serving": serving, "terminating": pod.deleting})
+}
+
+/// A node that its peers cannot reach keeps its endpoints: they avoid it by themselves, and its own clients have no others.
+fn is_on_unfit_node(cx: &Context<'_>, pod: &PodInfo) -> bool {
+    nodes::unfit_cause(cx.cache, &pod.node).is_some_and(|cause| cause != Cause::PeersUnreachable)
+}
+
+/// Whether pods on fit nodes can take over the traffic of those on unfit nodes.
+fn can_avoid_unfit_nodes(cx: &Context<'_>, service: &Object, pods: &[(&Object, &PodInfo)]) -> bool {
+    let spec = Service::of(service).spec();
+    // Clients of these Services need one particular pod.
+    if spec.cluster_ip() == "None" || spec.internal_traffic_policy() == TrafficPolicy::Local {
+        return false;
+    }
+
+    pods.iter()
+        .any(|(_, pod)| nodes::is_serving(cx, pod) && nodes::unfit_cause(cx.cache, &pod.node).is_none())
 }
 
 fn group_by_ports<'a>(
@@ -92,13 +112,16 @@ fn group_by_ports<'a>(
 ) -> BTreeMap<String, EndpointGroup> {
     let mut by_ports: BTreeMap<String, EndpointGroup> = BTreeMap::new();
     let pods = pods.filter_map(|(_, cached)| Some((&cached.object, cached.pod.as_ref()?)));
-    for (pod, info) in
-        pods.filter(|(pod, info)| !info.is_terminated() && !Pod::of(pod).status().pod_ip().is_empty())
-    {
+    let pods: Vec<(&Object, &PodInfo)> = pods
+        .filter(|(pod, info)| !info.is_terminated() && !Pod::of(pod).status().pod_ip().is_empty())
+        .collect();
+    let avoids_unfit_nodes = can_avoid_unfit_nodes(cx, service, &pods);
+
+    for (pod, info) in pods {
         let ports = ports(service, Some(pod));
         let group = by_ports.entry(json!(ports).to_string());
         let group = group.or_insert(EndpointGroup { ports, endpoints: BTreeMap::new() });
-        let endpoint = endpoint(cx, service, pod, conditions(cx, service, info));
+        let endpoint = endpoint(cx, service, pod, conditions(cx, service, info, avoids_unfit_nodes));
         group.endpoints.insert(pod.uid().to_string(), endpoint);
     }
     if by_ports.is_empty() {

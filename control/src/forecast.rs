@@ -66,7 +66,7 @@ impl Forecaster {
         Forecaster { control, view, now, ready, terminating }
     }
 
-    /// Completes a forecast that has its node, quorum, volumes and images.
+    /// Completes a forecast that has its node, its quorum and its data.
     pub fn predict(&mut self, given: NodeForecast) -> NodeForecast {
         if nodes::is_lost(&self.control.cache, &given.node) {
             return NodeForecast {
@@ -158,11 +158,13 @@ impl Forecaster {
 fn risks(forecast: &NodeForecast) -> Vec<String> {
     let stopped = || forecast.workloads.iter().filter(|workload| workload.surviving == 0);
     let lacks_room = !forecast.unschedulable.is_empty() || !forecast.displaced.is_empty();
+    let loses_data =
+        !forecast.volumes.is_empty() || !forecast.images.is_empty() || forecast.backup_repository.is_some();
     let risks = [
         (risk::QUORUM, !forecast.quorum.holds),
         (risk::OUTAGE, stopped().any(|workload| workload.recovered == 0)),
         (risk::CAPACITY, lacks_room && forecast.quorum.holds),
-        (risk::DATA, !forecast.volumes.is_empty() || !forecast.images.is_empty()),
+        (risk::DATA, loses_data),
         (risk::INTERRUPTION, stopped().any(|workload| workload.recovered > 0)),
     ];
     risks.into_iter().filter(|(_, applies)| *applies).map(|(risk, _)| risk.into()).collect()

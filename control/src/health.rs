@@ -1,9 +1,11 @@
-//! A node's health as recorded in its Ready condition: healthy, agent unreachable, or dead.
+//! A node's health as recorded in its `Ready` and `Unfit` conditions: healthy, stale, agent unreachable, or dead.
 //!
-//! Reads the condition and builds the leader's updates to it. Failure detection is in the `agent` crate.
+//! Reads the conditions and builds the leader's updates to them. Failure detection and the verdict on a node's fitness are in
+//! the `agent` crate.
 
 use std::collections::BTreeSet;
 
+use api::fitness::{self, Cause};
 use api::typed::{ConditionStatus, Node, Taint};
 use api::{Object, duration, keys};
 use jiff::Timestamp;
@@ -27,7 +29,10 @@ pub const UNREACHABLE_PEERS: &str = "skein.dev/unreachable-nodes";
 /// A node's health, as the leader has recorded it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
+    /// The agent follows the cluster state and manages its pods. The node's network may still be unfit.
     Healthy,
+    /// The agent responds, but no longer follows the cluster state. Containers and networking keep running, unmanaged.
+    Stale,
     /// The kernel responds but the agent does not. Containers and networking keep running, unmanaged.
     AgentDown,
     Dead,
@@ -35,26 +40,19 @@ pub enum Health {
 
 impl Health {
     pub fn of(node: &Object) -> Health {
-        match conditions::get(node, "Ready") {
-            Some(ready) if ready.status() != ConditionStatus::Unknown => Health::Healthy,
+        let ready = conditions::get(node, "Ready");
+
+        match ready.filter(|ready| ready.status() == ConditionStatus::Unknown) {
             Some(ready) if ready.reason() == AGENT_DOWN_REASON => Health::AgentDown,
             Some(_) => Health::Dead,
+            None if Cause::of(node).is_some_and(Cause::is_stale) => Health::Stale,
             None => Health::Healthy,
         }
     }
 
-    fn ready_condition(self) -> (&'static str, &'static str, &'static str) {
-        match self {
-            Health::Healthy => ("True", "AgentReady", "the agent is running"),
-            Health::AgentDown => (
-                "Unknown",
-                AGENT_DOWN_REASON,
-                "the node is up but its agent is unreachable: its pods keep running, and are replaced after their tolerationSeconds (300 by default). Run 'systemctl status skein' on the node",
-            ),
-            Health::Dead => {
-                ("Unknown", "NodeStatusUnknown", "a majority of the voters cannot reach this node")
-            }
-        }
+    /// Whether the voters have no response from the node's agent.
+    pub fn is_down(self) -> bool {
+        matches!(self, Health::AgentDown | Health::Dead)
     }
 }
 
@@ -67,24 +65,77 @@ pub fn nodes_with_health(view: &View, predicate: impl Fn(Health) -> bool) -> BTr
 }
 
 /// The node with this health recorded in its Ready condition and its `unreachable` taints.
+///
+/// Only [`with_verdict`] makes a node stale, or ends that. An unfit node whose agent is running stays not ready.
 pub fn with_health(node: &Object, health: Health, now: Timestamp) -> Object {
     let mut new = node.clone();
-    let (status, reason, message) = health.ready_condition();
-    set_condition(&mut new, "Ready", status, reason, message, now);
+    set_ready(&mut new, health, now);
+
     let mut edit = Node::edit(&mut new);
     let mut spec = edit.spec();
     spec.taints()
         .retain(|taint| {
-            taint.key() != UNREACHABLE && (health != Health::Healthy || !is_removed_on_recovery(taint.json()))
+            taint.key() != UNREACHABLE && (health.is_down() || !is_removed_on_recovery(taint.json()))
         })
         .omit_if_empty();
-    if health != Health::Healthy {
+    if health.is_down() {
         for effect in ["NoSchedule", "NoExecute"] {
             spec.taints()
                 .push(json!({"key": UNREACHABLE, "effect": effect, "timeAdded": duration::rfc3339(now)}));
         }
     }
     new
+}
+
+/// The node with the leader's verdict recorded: why it is unfit, or `None` if it is fit again.
+pub fn with_verdict(node: &Object, verdict: Option<Cause>, now: Timestamp) -> Object {
+    let mut new = node.clone();
+
+    // The condition's transition time must tell since when the node has been stale.
+    if Cause::of(node).map(Cause::is_stale) != verdict.map(Cause::is_stale) {
+        conditions::remove(&mut new, fitness::CONDITION);
+    }
+    match verdict {
+        Some(cause) => {
+            set_condition(&mut new, fitness::CONDITION, "True", cause.reason(), &describe(cause), now)
+        }
+        None => set_condition(&mut new, fitness::CONDITION, "False", "Recovered", "the node is fit", now),
+    }
+
+    if is_in_service(node) {
+        set_ready(&mut new, Health::Healthy, now);
+    }
+    new
+}
+
+/// Whether the node is ready, or would be without a verdict. Otherwise it is joining, shutting down or unreachable.
+pub fn is_in_service(node: &Object) -> bool {
+    conditions::get(node, "Ready").is_some_and(|ready| {
+        ready.status() == ConditionStatus::True || Cause::from_reason(ready.reason()).is_some()
+    })
+}
+
+fn describe(cause: Cause) -> String {
+    format!("the node is unfit: {}", cause.message())
+}
+
+fn set_ready(node: &mut Object, health: Health, now: Timestamp) {
+    match (health, Cause::of(node)) {
+        (Health::Healthy | Health::Stale, None) => {
+            set_condition(node, "Ready", "True", "AgentReady", "the agent is running", now);
+        }
+        (Health::Healthy | Health::Stale, Some(cause)) => {
+            set_condition(node, "Ready", "False", cause.reason(), &describe(cause), now);
+        }
+        (Health::AgentDown, _) => {
+            let message = "the node is up but its agent is unreachable: its pods keep running, and are replaced after their tolerationSeconds (300 by default). Run 'systemctl status skein' on the node";
+            set_condition(node, "Ready", "Unknown", AGENT_DOWN_REASON, message, now);
+        }
+        (Health::Dead, _) => {
+            let message = "a majority of the voters cannot reach this node";
+            set_condition(node, "Ready", "Unknown", "NodeStatusUnknown", message, now);
+        }
+    }
 }
 
 /// Whether a node removes this taint when it is reachable again.
@@ -97,8 +148,11 @@ pub fn is_out_of_service(node: &Object) -> bool {
     Node::of(node).spec().taints().any(|taint| taint.key() == OUT_OF_SERVICE)
 }
 
-/// When a node was last marked as unreachable.
+/// When a node was last marked as unreachable or stale.
 pub fn unreachable_since(node: &Object) -> Option<Timestamp> {
+    if Health::of(node) == Health::Stale {
+        return conditions::get(node, fitness::CONDITION)?.last_transition_time().timestamp();
+    }
     Node::of(node).spec().taints().find(|taint| taint.key() == UNREACHABLE)?.time_added().timestamp()
 }
 
@@ -139,6 +193,27 @@ mod tests {
         assert!(unreachable_since(&dead).is_some());
         let healthy = with_health(&dead, Health::Healthy, Timestamp::UNIX_EPOCH);
         assert_eq!((Health::of(&healthy), &healthy.0["spec"]), (Health::Healthy, &node.0["spec"]));
+    }
+
+    #[test]
+    fn a_verdict_outlasts_an_agent_restart_and_only_the_leader_lifts_it() {
+        let now = Timestamp::UNIX_EPOCH;
+        let ready = with_health(&Object(json!({"spec": {}, "status": {}})), Health::Healthy, now);
+
+        for cause in Cause::ALL {
+            let unfit = with_verdict(&ready, Some(cause), now);
+            assert_eq!(Health::of(&unfit) == Health::Stale, cause.is_stale());
+            assert!(!conditions::is_true(&unfit, "Ready"));
+
+            let away = with_health(&unfit, Health::AgentDown, now);
+            let returned = with_health(&away, Health::Healthy, now);
+            assert_eq!(Cause::of(&returned), Some(cause));
+            assert!(!conditions::is_true(&returned, "Ready"));
+            assert_eq!(with_health(&returned, Health::Healthy, now), returned, "the node rewrites nothing");
+
+            assert!(conditions::is_true(&with_verdict(&returned, None, now), "Ready"));
+            assert_eq!(Health::of(&with_verdict(&away, None, now)), Health::AgentDown);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The node fields that the controllers and the scheduler read most often.
 
 use api::Object;
+use api::fitness::Cause;
 use api::prefix::Ipv4Net;
 use api::quantity::Quantity;
 use api::typed::Node;
@@ -16,6 +17,7 @@ pub struct NodeSummary {
     pub pods: i64,
     pub pod_cidr: Option<Ipv4Net>,
     pub health: Health,
+    pub unfit: Option<Cause>,
     has_taints: bool,
     pub is_cordoned: bool,
     pub is_deleting: bool,
@@ -31,6 +33,7 @@ impl NodeSummary {
             pods: allocatable.quantity("pods").map_or(0, Quantity::units),
             pod_cidr: spec.pod_cidr().parse().ok(),
             health: Health::of(node),
+            unfit: Cause::of(node),
             has_taints: !spec.taints().is_empty(),
             is_cordoned: spec.unschedulable(),
             is_deleting: node.is_deleting(),

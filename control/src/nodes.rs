@@ -1,12 +1,14 @@
-//! Handles pods on unreachable nodes. Pods on healthy nodes are subject only to taints ([`super::taints`]).
+//! Handles pods on unreachable and stale nodes. Pods on healthy nodes are subject only to taints ([`super::taints`]).
 //!
-//! Applies the decisions of [`failover`], and evicts pods from a node whose agent has been down for too long.
+//! Applies the decisions of [`failover`], and evicts pods from a node that has been unmanaged for too long.
 //! Controllers abandon and replace their own pods ([`super::replica_set`] and [`super::job`] in one
 //! transaction, [`super::stateful_set`] in two).
 
 mod failover;
 mod grace;
+mod unfit;
 
+use api::fitness::Cause;
 use api::typed::ConditionStatus::False;
 use api::typed::{
     Job, Node, Pod, PodPhase, PodTemplateSpec, ReplicaSet, ReplicationController, StatefulSet, Taint,
@@ -55,7 +57,12 @@ pub fn is_serving(cx: &Context<'_>, pod: &PodInfo) -> bool {
     pod.is_active() && pod.is_ready() && !is_lost(cx.cache, &pod.node)
 }
 
-/// Whether the node's agent is unreachable, for whatever reason.
+/// Why the leader has found the node unfit, if it has.
+pub fn unfit_cause(cache: &Cache, node: &str) -> Option<Cause> {
+    cache.get(&key(node))?.node?.unfit
+}
+
+/// Whether changes do not reach the node's agent, for whatever reason.
 pub fn is_unreachable(cache: &Cache, node: &str) -> bool {
     health(cache, node) != Health::Healthy
 }
@@ -99,17 +106,22 @@ pub fn pods_to_abandon<'a>(cx: &'a Context<'a>, owner: &'a str) -> impl Iterator
     pods.filter(|(_, cached, _)| should_abandon(cx, cached))
 }
 
+/// How events name the state of a node that is not healthy.
+fn state(cache: &Cache, node: &str) -> &'static str {
+    if health(cache, node) == Health::Stale { "unfit" } else { "unreachable" }
+}
+
 /// Abandons a pod on an unreachable node. One with finalizers keeps its object until they are removed, but no longer counts.
 pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step) {
     let writes = step.writes.len();
     removal::remove(cx, key, cached, step);
     if step.writes.len() > writes {
-        let text = format!("Node {} is unreachable: replacing the pod", pod.node);
+        let text = format!("Node {} is {}: replacing the pod", pod.node, state(cx.cache, &pod.node));
         step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
     }
 }
 
-/// Evicts a pod from a node whose agent is down, once the pod's toleration ends. It stays terminating until the agent returns or the
+/// Evicts a pod from a node that is stale or whose agent is down, once the pod's toleration ends. It stays terminating until the agent returns or the
 /// node dies.
 fn evict(
     cx: &Context<'_>,
@@ -130,7 +142,10 @@ fn evict(
         () => {
             removal::remove(cx, key, &taints::disrupted(cx, cached), &mut step);
             step.read(self::key(&pod.node));
-            let text = format!("The agent of node {} is unreachable: replacing the pod", pod.node);
+            let text = match Health::of(&node.object) {
+                Health::Stale => format!("Node {} is unfit: replacing the pod", pod.node),
+                _ => format!("The agent of node {} is unreachable: replacing the pod", pod.node),
+            };
             step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
         }
     }
@@ -142,7 +157,7 @@ fn too_many_agents_down(cache: &Cache) -> bool {
     let (mut total, mut agent_down) = (0, 0);
     for (_, cached) in cache.of_kind(Node::KIND) {
         total += 1;
-        agent_down += usize::from(Health::of(&cached.object) == Health::AgentDown);
+        agent_down += usize::from(matches!(Health::of(&cached.object), Health::AgentDown | Health::Stale));
     }
     agent_down > (total / 3).max(2)
 }
@@ -161,9 +176,14 @@ fn tolerated_seconds(pod: &Object) -> Option<i64> {
 pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<Step> {
     let (node, health) = (cx.cached(&key(name)), health(cx.cache, name));
     if health == Health::Healthy {
-        return node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
+        let evictions = node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
+        // One pass must not write a pod twice. An evicted pod's change queues the node again.
+        let is_evicting = evictions.iter().any(|step| !step.writes.is_empty());
+        let cleared = if is_evicting { Vec::new() } else { unfit::clear(cx, name) };
+        return evictions.into_iter().chain(cleared).collect();
     }
-    let agent_down = node.filter(|_| health == Health::AgentDown);
+    // A stale node's pods are as unmanaged as those of a node without an agent.
+    let agent_down = node.filter(|_| matches!(health, Health::AgentDown | Health::Stale));
     let is_paused = agent_down.is_some() && (cx.eviction_paused || too_many_agents_down(cx.cache));
     let steps = cx.cache.pods_on(name).filter_map(|pod_ref @ (key, cached, pod)| {
         let mut step = Step::default();
@@ -178,7 +198,11 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
             matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
         });
         let is_rescheduled = containers::is(&cached.object, containers::RESCHEDULE);
-        match (failover::decide(cx, cached, pod, pod.deleting), agent_down) {
+        let decision = failover::decide(cx, cached, pod, pod.deleting);
+        if health == Health::Stale {
+            unfit::explain(cx, pod_ref, decision, &mut step);
+        }
+        match (decision, agent_down) {
             (Decision::Abandon, _) if is_replaced && !pod.deleting => {}
             (Decision::Abandon, _) if pod.deleting => removal::remove(cx, key, cached, &mut step),
             (Decision::Abandon, _) if is_rescheduled => {

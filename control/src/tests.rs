@@ -37,6 +37,7 @@ mod single_writers;
 mod stateful_sets;
 mod taints;
 mod typed;
+mod unfit;
 mod unreachable;
 mod volume_moves;
 mod workloads;

@@ -7,6 +7,11 @@ groups:
         for: 15s
         labels: {severity: warning}
         annotations: {summary: "Node {{ $labels.name }} or its agent is down. See 'skein cluster status'."}
+      - alert: SkeinNodeUnfit
+        expr: max by (name, reason) (skein_node_unfit) == 1
+        for: 15s
+        labels: {severity: warning}
+        annotations: {summary: "Node {{ $labels.name }} is unfit ({{ $labels.reason }}). See 'skein cluster status'."}
       - alert: SkeinAgentUnreachable
         expr: up{job="skein"} == 0
         for: 2m

@@ -105,7 +105,7 @@ pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, 
     let mut count = format!("{remaining} of {} voters would remain, and it needs {needed}", voters.len());
     let down: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
     if !down.is_empty() {
-        count += &format!(" (already down or in a drill: {})", down.join(", "));
+        count += &format!(" (already down, unable to store writes or in a drill: {})", down.join(", "));
     }
     let loses_quorum = remaining < needed;
     if loses_quorum && !request.force {

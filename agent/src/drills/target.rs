@@ -20,6 +20,7 @@ use super::admission::{self, DrillError, Situation};
 use super::records::{self, Record};
 use super::{Drills, Order, local};
 use crate::cluster::Cluster;
+use crate::members::fitness::unable_to_write;
 use crate::mesh::wire::Response;
 use crate::node::processes;
 use crate::store::TransactError;
@@ -99,7 +100,7 @@ impl Drills {
         let (me, voters) = (self.cluster.me(), &view.members().voters);
         let is_silent = async |id: &NodeId| (*id != me && !self.pings.reach(mesh, *id).await).then_some(*id);
         let silent = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
-        let down = silent.chain(store.full_disks()).map(|id| mesh.name_of(id));
+        let down = silent.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
         Situation {
             voters: voters.iter().map(|id| mesh.name_of(*id)).collect(),
             unavailable: down.chain(records::all(view).into_iter().map(|record| record.drill.node)).collect(),

@@ -258,8 +258,7 @@ fn removal(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
 fn is_silent(cluster: &Cluster, view: &View, member: &Member) -> bool {
     // Duplicates are rejected permanently, so there is no point in waiting for either.
     let is_duplicate = view.get(crate::members::duplicate_members::key(&member.name).as_bytes()).is_some();
-    let dead =
-        is_duplicate || nodes_with_health(view, |health| health != Health::Healthy).contains(&member.name);
+    let dead = is_duplicate || nodes_with_health(view, Health::is_down).contains(&member.name);
     member.node_id() != cluster.me() && (dead || cluster.suspects().contains(&member.node_id()))
 }
 

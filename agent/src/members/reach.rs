@@ -54,8 +54,8 @@ async fn better_leader(cluster: &Cluster, missed: &BTreeSet<NodeId>) -> Option<N
     let unhealthy = nodes_with_health(&view, |health| health != Health::Healthy);
     let healthy = cluster.roster.all().into_iter().filter(|member| !unhealthy.contains(&member.name));
     let healthy: Vec<NodeId> = healthy.map(|member| member.node_id()).collect();
-    let full = cluster.store.full_disks();
-    let is_candidate = |id: &NodeId| *id != cluster.me() && !missed.contains(id) && !full.contains(id);
+    let unable = super::fitness::unable_to_write(&cluster.store, &view);
+    let is_candidate = |id: &NodeId| *id != cluster.me() && !missed.contains(id) && !unable.contains(id);
     for voter in view.members().voters.iter().copied().filter(is_candidate) {
         let reaches = healthy.iter().filter(|node| **node != voter).map(async |node| {
             let found = cluster.mesh.request(voter, Request::Find { node: node.0 }).await;

@@ -139,6 +139,9 @@ pub enum Request {
     BackupDirectory,
     /// Report the voters' wall times (`crate::members::clock_check`). From cluster version 6 on.
     Clocks,
+    /// Report how much of the log this node has applied. If it is not the receiver, the receiver asks it. Answered by
+    /// `Progress`. From cluster version 6 on.
+    Progress { node: u64 },
 }
 
 /// The kind of session that a client opens in a container.
@@ -325,6 +328,15 @@ pub enum Response {
     Drill(Vec<u8>),
     /// The IDs of voters, and their Unix times in milliseconds.
     Clocks(Vec<(u64, i64)>),
+    Progress(Progress),
+}
+
+/// How much of the log a node has applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Progress {
+    pub applied: u64,
+    /// It is starting or is receiving a snapshot, so `applied` may not advance for a while.
+    pub is_loading: bool,
 }
 
 /// The cluster versions that a joining node's binary supports. Sent before the `JoinRequest` from version 2 of

@@ -13,9 +13,11 @@ use control::health::{Health, nodes_with_health};
 use raft_store::{Members, NodeId};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::backups::settings::Settings;
 use crate::clock;
 use crate::identity::roster::{self, Member};
 use crate::members::eviction_pause;
+use crate::members::fitness::unable_to_write;
 use crate::node::images::Images;
 use crate::node::images::copies::report::LastCopies;
 use crate::node::images::copies::survey::Survey;
@@ -35,9 +37,13 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
         let why = format!("\"{name}\" is not a node of this cluster: list the nodes with 'skein node ls'");
         return Err(ApiError::BadRequest(why));
     }
-    let (down, suspects) = (nodes_with_health(&view, |health| health != Health::Healthy), cluster.suspects());
+
+    let down = nodes_with_health(&view, Health::is_down);
+    let unavailable = &cluster.suspects() | &unable_to_write(&cluster.store, &view);
     let up = members.iter().filter(|member| !down.contains(&member.name)).map(Member::node_id);
-    let up: BTreeSet<NodeId> = up.filter(|id| !suspects.contains(id)).collect();
+    let up: BTreeSet<NodeId> = up.filter(|id| !unavailable.contains(id)).collect();
+    let backups = Settings::of(&view).ok();
+
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
     let survey = Survey::of(images, view.clone()).await;
     let (now, network) = (Now { millis: clock::millis(), wall: clock::wall() }, *cluster.network());
@@ -50,7 +56,10 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
                 LastCopies::of(&survey, &member.name);
             images.extend(unconfirmed_images);
             let quorum = quorum(view.members(), &up, member.node_id());
+            let own_backups =
+                backups.as_ref().filter(|settings| settings.node.as_ref() == Some(&member.name));
             forecaster.predict(NodeForecast {
+                backup_repository: own_backups.map(|settings| settings.location.clone()),
                 node: member.name,
                 quorum,
                 volumes,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::fitness::Cause;
 use api::keys;
 use api::skein_v1::HistoryEntry;
 use api::typed::Node;
@@ -45,7 +46,7 @@ struct Summary {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct NodeState {
-    /// The event that led to its state: `NodeDied`, `AgentStopped`, or empty while it is healthy.
+    /// The event that led to its state: `NodeDied` or `AgentStopped`; the reason why it is unfit; or empty while it is healthy.
     problem: String,
     /// Empty until its agent reports it.
     build: String,
@@ -70,8 +71,12 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
         };
         match now.problem.as_str() {
             _ if now.problem == before.problem => {}
+            "" if Cause::from_reason(&before.problem).is_some() => add("NodeFit", name, String::new()),
             "" => add("NodeReturned", name, String::new()),
             "NodeDied" => add("NodeDied", name, "a majority of the voters cannot reach it".into()),
+            reason if let Some(cause) = Cause::from_reason(reason) => {
+                add("NodeUnfit", name, cause.message().into())
+            }
             _ => add("AgentStopped", name, "the machine responds, but its agent does not".into()),
         }
         if now.build != before.build && !before.build.is_empty() && !now.build.is_empty() {
@@ -136,7 +141,7 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
         cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).key(SUMMARY).membership();
     let mut nodes = ObjectCache::of(Node::KIND, |node| {
         let problem = match Health::of(node) {
-            Health::Healthy => "",
+            Health::Healthy | Health::Stale => Cause::of(node).map_or("", Cause::reason),
             Health::AgentDown => "AgentStopped",
             Health::Dead => "NodeDied",
         };

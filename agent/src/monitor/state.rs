@@ -142,9 +142,17 @@ fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
         by("state", [("alive", alive), ("agent-away", away), ("dead", dead)]),
     );
     if cluster.store.leader() == Some(cluster.me()) {
-        let down = nodes_with_health(view, |health| health != Health::Healthy);
+        let down = nodes_with_health(view, Health::is_down);
         let rows = down.iter().map(|name| (labels([("name", name)]), 1.0));
         page.add("skein_node_down", "A node or its agent is down. Reported by the leader", rows);
+
+        let prefix = api::keys::prefix(api::typed::Node::KIND, None);
+        let nodes = view.prefix(prefix.as_bytes(), None).filter_map(crate::store::shared_object);
+        let rows = nodes.filter_map(|node| {
+            let cause = api::fitness::Cause::of(&node)?;
+            Some((labels([("name", node.name()), ("reason", cause.reason())]), 1.0))
+        });
+        page.add("skein_node_unfit", "A node is alive but unfit. Reported by the leader", rows);
     }
 }
 

@@ -417,6 +417,7 @@ impl NetworkState {
             suspected: suspected
                 .map(|member| member.name.clone())
                 .chain(nodes_that_are(Health::AgentDown))
+                .chain(nodes_that_are(Health::Stale))
                 .collect(),
             dead: nodes_that_are(Health::Dead).collect(),
         };

@@ -112,6 +112,7 @@ async fn answer(
             Some(member) => Response::Found(peers.pings.find(&cluster.mesh, &member).await),
             None => Response::Refused("the node is not a cluster member".into()),
         },
+        Request::Progress { node } => crate::members::fitness::answer(cluster, NodeId(node)).await,
         Request::HaveBlobs(digests) => Response::Blobs(
             digests
                 .iter()

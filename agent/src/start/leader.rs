@@ -7,7 +7,7 @@ use crate::identity::credential::Credential;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::failure_detector::lead;
 use crate::members::probe::Pings;
-use crate::members::{clock_check, reach, versions, voters};
+use crate::members::{clock_check, fitness, reach, versions, voters};
 use crate::monitor::{Monitor, autoscaler, history};
 use crate::node::images;
 use crate::node::images::Images;
@@ -30,6 +30,7 @@ pub async fn run(
         if let Some(epoch) = epoch {
             tokio::select! {
                 () = lead(cluster, &pings, epoch) => {}
+                () = fitness::lead(cluster, epoch) => {}
                 () = voters::run(&keyring, epoch) => {}
                 () = reach::run(cluster, &pings) => {}
                 () = clock_check::lead(cluster) => {}

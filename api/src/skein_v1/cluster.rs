@@ -4,6 +4,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use crate::fitness::Cause;
 use crate::network::ClusterNetwork;
 
 /// Response of `GET cluster`: the cluster as one node sees it. `Images` is the agent's report on image copies.
@@ -140,6 +141,16 @@ pub struct MemberStatus {
     /// Why its clock is suspect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock_problem: Option<String>,
+    /// Why the leader has found the node unfit: the reason of a [`Cause`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unfit: Option<String>,
+}
+
+impl MemberStatus {
+    /// `None` if the node is fit, or if a newer release has added the reason.
+    pub fn unfit_cause(&self) -> Option<Cause> {
+        Cause::from_reason(self.unfit.as_deref()?)
+    }
 }
 
 /// The values of [`MemberStatus::state`].

@@ -56,6 +56,9 @@ pub struct NodeForecast {
     /// Volumes and images that no other reachable node has.
     pub volumes: Vec<String>,
     pub images: Vec<String>,
+    /// The directory of the backup repository, if it is on this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_repository: Option<String>,
 }
 
 /// The values of [`NodeForecast::risks`].
@@ -66,7 +69,7 @@ pub mod risk {
     pub const OUTAGE: &str = "outage";
     /// A pod fits on no other node, or displaces another.
     pub const CAPACITY: &str = "capacity";
-    /// The node has the only copy of a volume or an image.
+    /// The node has the only copy of a volume, an image or the backups.
     pub const DATA: &str = "data";
     /// A workload loses all replicas, and returns by itself.
     pub const INTERRUPTION: &str = "interruption";

@@ -412,6 +412,11 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     if let Some(advice) = &status.advice {
         println!("Note:      {advice}");
     }
+    for member in &status.members {
+        if let Some(cause) = member.unfit_cause() {
+            println!("Note:      {} is unfit: {}", member.name, cause.message());
+        }
+    }
     for MemberStatus { name, .. } in status.members.iter().filter(|member| member.network_blocked) {
         println!(
             "Note:      a firewall on {name} drops pod traffic: 'skein doctor' prints the command that allows it"
@@ -460,7 +465,10 @@ fn members(status: &ClusterStatus, nodes: Option<&Value>) -> String {
     let mut headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from).to_vec();
     headers.extend(nodes.into_iter().flat_map(|_| ["VERSION", "COMMIT"].map(String::from)));
     let rows = status.members.iter().map(|member| {
-        let state = format!("{}{}", member.state, if member.disk_full { ", disk full" } else { "" });
+        let mut state = format!("{}{}", member.state, if member.disk_full { ", disk full" } else { "" });
+        if let Some(reason) = &member.unfit {
+            state += &format!(", unfit ({reason})");
+        }
         let mut row = [&member.name, &state, &member.role, &member.address, &member.pod_cidr]
             .map(String::clone)
             .to_vec();

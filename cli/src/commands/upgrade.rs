@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use agent::clock;
 use agent::members::upgrading;
+use api::fitness::Cause;
 use api::skein_v1::member_state::{ALIVE, DEAD};
 use clap::Args;
 use hyper::Method;
@@ -321,6 +322,11 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
     client.poll("/api/v1/namespaces/default").await.map_err(|error| error.to_string())?;
     let status: ClusterStatus =
         client.poll(STATUS_PATH).await.and_then(decode).map_err(|error| error.to_string())?;
+    if let Some(stalled) =
+        status.members.iter().find(|member| member.unfit_cause() == Some(Cause::StoreStalled))
+    {
+        return Err(format!("{} is unfit: {}", stalled.name, Cause::StoreStalled.message()));
+    }
     let unhealthy = status.members.iter().find(|member| member.state != ALIVE || member.disk_full);
     match unhealthy.map(|member| (&member.name, member.state.as_str())) {
         Some((name, ALIVE)) => Err(format!("the disk of {name} is full: free some space on it")),

@@ -222,6 +222,8 @@ export interface Member {
   diskFull?: boolean;
   networkBlocked?: boolean;
   peersUnreachable?: boolean;
+  /** Why the leader has found the node unfit. */
+  unfit?: string;
 }
 
 /** The response of `/skein/v1/cluster`. */

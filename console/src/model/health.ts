@@ -1,7 +1,7 @@
 // Derives from an object's status whether it is healthy, and why not.
 
 import type { ApiObject, ClusterStatus, Condition, ContainerStatus, Member, Node, Pod, Workload } from "../api/types";
-import { compare } from "./format";
+import { capitalize, compare } from "./format";
 
 export type Tone = "bad" | "warn" | "busy" | "good" | "idle";
 
@@ -118,6 +118,12 @@ export function nodeHealth(node?: Node, member?: Member): Health {
     return { tone: "warn", label: "Agent down", reason };
   }
   if (state === "suspected") return { tone: "warn", label: "Unreachable", reason: "This node has stopped responding." };
+  const unfit = node && condition(node, "Unfit", "True");
+  const cause = unfit?.reason ?? member?.unfit;
+  if (cause) {
+    const reason = unfit?.message ?? "the node is unfit: run 'skein cluster status' for the remedy";
+    return { tone: "bad", label: `Unfit: ${cause}`, reason: `${capitalize(reason)}.` };
+  }
   if (ready?.status === "False") return { tone: "bad", label: "Not ready", reason: ready.message };
   const trouble = node?.status?.conditions?.find(
     ({ type, status }) => /Pressure$|Unavailable$|^ClockSuspect$/.test(type) && status === "True",

@@ -39,6 +39,7 @@ interface Forecast {
   displaced: Pod[];
   volumes: string[];
   images: string[];
+  backupRepository?: string;
 }
 
 const QUORUM: Health = { tone: "bad", label: "Quorum" };
@@ -87,7 +88,8 @@ function WorkloadEffect(workload: Workload) {
   );
 }
 
-function NodeCard({ node, isDown, quorum, pods, workloads, unschedulable, displaced, volumes, images }: Forecast) {
+function NodeCard(forecast: Forecast) {
+  const { node, isDown, quorum, pods, workloads, unschedulable, displaced, volumes, images } = forecast;
   const waiting = groupBy(unschedulable, ({ namespace, workload }) => `${namespace}/${workload}`);
   const effects = [
     !quorum.holds && (
@@ -119,6 +121,11 @@ function NodeCard({ node, isDown, quorum, pods, workloads, unschedulable, displa
         </Effect>
       );
     }),
+    forecast.backupRepository && (
+      <Effect key="backups" risk={DATA} reason={forecast.backupRepository}>
+        The backup repository is on this node
+      </Effect>
+    ),
   ].filter(Boolean);
   const summary = `${count(pods, "pod")} · ${quorum.remaining} of ${count(quorum.voters, "voter")} would remain`;
   return (

@@ -21,6 +21,8 @@ const TONES: Record<string, Tone> = {
   QuorumLost: "bad",
   NodeDied: "bad",
   AgentStopped: "warn",
+  NodeUnfit: "bad",
+  NodeFit: "good",
   NodeReturned: "good",
   NodeJoined: "good",
 };

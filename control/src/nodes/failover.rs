@@ -91,7 +91,7 @@ fn decide_ignoring_pause(
             None => Decision::Stay(Reason::NotFenced),
         };
     }
-    if Health::of(node) == Health::AgentDown {
+    if Health::of(node) != Health::Dead {
         return Decision::Stay(Reason::Other);
     }
     if is_deleting {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Object;
+use api::fitness::Cause;
 use raft_store::{Compare, Expect, Key, Op, Transaction, View};
 use serde_json::json;
 
@@ -21,6 +22,8 @@ enum Link {
     Up,
     /// The node reaches other members, but not the leader.
     Relayed,
+    /// The node reaches every member and can write, but its own state no longer changes.
+    Stale,
     Down,
 }
 
@@ -104,7 +107,7 @@ impl Simulation {
         let (index, pods) = (self.pick(NODES.len()), self.fixture.active());
         let pod = (!pods.is_empty()).then(|| pods[self.pick(pods.len())].name().to_string());
         let choice = self.pick(4);
-        match (self.pick(14), pod) {
+        match (self.pick(16), pod) {
             (0..=2, _) => self.nodes[index].link = Link::Down,
             (3, _) => self.nodes[index].link = Link::Relayed,
             (4 | 5, _) => self.repair(index),
@@ -129,6 +132,7 @@ impl Simulation {
             (12, _) => self.fixture.change("Job", "work", |job| {
                 job.0["spec"]["backoffLimit"] = json!(job.int("/status/failed") + choice as i64);
             }),
+            (13 | 14, _) => self.nodes[index].link = Link::Stale,
             _ => self.fixture.wall_offset_ms += 3_600_000,
         }
     }
@@ -151,6 +155,17 @@ impl Simulation {
         let now = self.fixture.now().wall;
         if self.one_in(2) && self.fixture.get("Node", name).is_some_and(|node| Health::of(&node) != health) {
             self.fixture.change("Node", name, |node| *node = health::with_health(node, health, now));
+        }
+    }
+
+    /// The verdict on a node's fitness follows its state with a delay.
+    fn judge(&mut self, index: usize) {
+        let Node { name, link, .. } = self.nodes[index];
+        let verdict = (link == Link::Stale).then_some(Cause::StoreFull);
+        let now = self.fixture.now().wall;
+
+        if self.one_in(4) && self.fixture.get("Node", name).is_some_and(|node| Cause::of(&node) != verdict) {
+            self.fixture.change("Node", name, |node| *node = health::with_verdict(node, verdict, now));
         }
     }
 
@@ -180,7 +195,7 @@ impl Simulation {
             leases.is_outdated(&node.local, !node.is_stopping);
             node.read = match node.link {
                 Link::Up => Some((now, Reply::Direct(fixture.view()))),
-                Link::Relayed => {
+                Link::Relayed | Link::Stale => {
                     Some((now, Reply::Relayed(fencing::confirmed_record(&fixture.view(), node.name))))
                 }
                 Link::Down => None,
@@ -199,6 +214,7 @@ impl Simulation {
         }
         for index in 0..NODES.len() {
             self.detect(index, has_faults);
+            self.judge(index);
             self.run_agent(index);
         }
         let planned = self.fixture.plan();

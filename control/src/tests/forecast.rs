@@ -123,6 +123,14 @@ fn replacements_that_do_not_fit_have_the_schedulers_reason() {
 }
 
 #[test]
+fn the_node_with_the_backup_repository_is_a_risk_to_data() {
+    let fixture = Fixture::new(&["a", "b"]);
+    let with_backups = NodeForecast { backup_repository: Some("/mnt/backup".into()), ..given("a", true) };
+
+    assert_eq!(forecaster(&fixture).predict(with_backups).risks, ["data"]);
+}
+
+#[test]
 fn nothing_returns_while_eviction_is_paused() {
     let mut fixture = on_first_node(&[("Deployment", deployment("web", 1))]);
     fixture.eviction_paused = true;

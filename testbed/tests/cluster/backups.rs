@@ -132,6 +132,9 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let restic = "restic -r /srv/repository -p /srv/password --no-cache";
     sh(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
 
+    let at_risk = "The backup repository /srv/repository is on this node";
+    expect(&world, spare, "skein cluster check-failover host1 --fail-on data", 3, at_risk);
+
     expect(&world, spare, "skein backup create", 0, "is complete");
     assert_eq!(file(&world, victim, "hooks"), "pre\npost\n");
     expect(&world, 0, "grep -r correct-horse /var/lib/skein", 1, "");

@@ -143,12 +143,16 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
     let (_, message) = blocked(&world, "host2").unwrap();
     let line = message.split_once("with: ").unwrap_or_else(|| panic!("no line that helps: {message}")).1;
     assert_eq!(blocked(&world, "host1"), None, "the other node is not concerned");
-    // One of the two web servers is behind it.
-    world.until("a connection is lost", || !answers(&world, 0));
+    assert!(!answers(&world, 1), "nothing passes through the node");
+    // One of the two web servers is behind the firewall.
+    world.until("the cluster avoids the node", || {
+        world.run(0, &["skein", "get", "nodes"]).contains("NotReady,NetworkBlocked")
+            && (0..20).all(|_| answers(&world, 0))
+    });
     world.run(1, &["sh", "-c", line]);
     world.until("the condition is taken back", || is("False"));
     for _ in 0..10 {
-        assert!(answers(&world, 0), "the line lets everything through");
+        assert!(answers(&world, 0) && answers(&world, 1), "the line lets everything through");
     }
 }
 

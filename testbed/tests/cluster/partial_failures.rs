@@ -1,4 +1,4 @@
-//! Failures that leave every node ready: broken paths, stopped or frozen agents, and a node removed in its absence.
+//! Failures that leave every node alive: broken paths, stopped or frozen agents, and a node removed in its absence.
 
 use std::time::Duration;
 
@@ -134,7 +134,11 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     });
     assert_eq!(report(0, broken)["reason"], "OverlayBlocked");
     assert!(report(0, broken)["message"].as_str().unwrap().contains("4789/udp"));
-    assert!((0..3).all(|index| condition(&world.get(0, "node", name(index)), "Ready")["status"] == "True"));
+
+    let ready = |index: usize| condition(&world.get(0, "node", name(index)), "Ready");
+    world.until("the node that no other reaches is unfit", || ready(broken)["reason"] == "PeersUnreachable");
+    assert!((0..3).all(|index| index == broken || ready(index)["status"] == "True"));
+    all_serve("its own clients still reach its pod");
 }
 
 #[test]

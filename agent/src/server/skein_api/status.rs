@@ -62,6 +62,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             network_blocked: node.as_ref().is_some_and(crate::node::is_blocked),
             peers_unreachable: node.as_ref().is_some_and(crate::node::has_unreachable_peers),
             clock_problem: node.as_ref().and_then(crate::node::clock_problem),
+            unfit: node.as_ref().and_then(api::fitness::Cause::of).map(|cause| cause.reason().into()),
         }
     });
     let alive = listed.iter().filter(|member| state_of(member) == member_state::ALIVE);

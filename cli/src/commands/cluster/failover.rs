@@ -99,6 +99,9 @@ fn details(node: &NodeForecast) -> Vec<String> {
     );
     lines.extend(node.volumes.iter().map(|volume| format!("Volume {volume} has no other copy")));
     lines.extend(node.images.iter().map(|image| format!("Image {image} has no other copy")));
+    lines.extend(
+        node.backup_repository.iter().map(|path| format!("The backup repository {path} is on this node")),
+    );
     lines
 }
 

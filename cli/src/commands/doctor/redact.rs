@@ -59,7 +59,7 @@ pub const KINDS: [(&str, &str); 19] = [
 /// The reasons of events whose messages hold only names, numbers and skein's own text.
 const PLAIN_EVENTS: &str = "AddressHeld AddressPending AgentAway BackOff Completed Evicted FailedBinding FailedScheduling \
     ImageLost ImagePlatformMismatch ImageUnavailable ImageUnderReplicated Killing NoBackend NodeDead NodeHasDiskPressure \
-    NodeNotReady NodePorts PortTaken Preempted ProvisioningFailed ProvisioningSucceeded Pulled Pulling RulesNotApplied \
+    NodeFit NodeNotReady NodePorts NodeUnfit PortTaken Preempted ProvisioningFailed ProvisioningSucceeded Pulled Pulling RulesNotApplied \
     ScalingReplicaSet Scheduled Started StateDiffers StoreReplaced SuccessfulCreate SuccessfulDelete TaintManagerEviction Thawed";
 
 /// The modules whose errors can quote a pod's or a build's command, environment or output.

@@ -1,0 +1,86 @@
+//! Asks nodes how much of the log they have applied, and answers that request.
+//!
+//! Raft cannot tell: the leader does not replicate to observers, and a node that it cannot reach may follow through another.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_ok};
+use raft_store::{NodeId, View};
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+use crate::mesh::wire::{Progress, Request, Response};
+use crate::store::Store;
+use crate::timing;
+
+/// How many voters are asked to relay a request that the node did not answer.
+const RELAYS: usize = 2;
+
+/// The progress of those nodes that respond.
+pub async fn collect(cluster: &Cluster, view: &View, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Progress> {
+    if nodes.is_empty() {
+        return BTreeMap::new();
+    }
+
+    let responses = nodes.into_iter().map(async |node| {
+        let progress = match ask(cluster, node).await {
+            Some(progress) => progress,
+            None => ask_through_voters(cluster, view, node).await?,
+        };
+        Some((node, progress))
+    });
+    let mut progress: BTreeMap<NodeId, Progress> = join_all(responses).await.into_iter().flatten().collect();
+
+    // A voter does not know of a snapshot that is sent in one message until all of it has arrived.
+    let peers = cluster.store.status().await.into_iter().flat_map(|status| status.peers);
+    for peer in peers.filter(|peer| peer.in_snapshot) {
+        progress.entry(peer.id).and_modify(|progress| progress.is_loading = true);
+    }
+    progress
+}
+
+/// Responds to [`Request::Progress`].
+pub async fn answer(cluster: &Cluster, node: NodeId) -> Response {
+    ask(cluster, node).await.map_or(Response::NotYet, Response::Progress)
+}
+
+async fn ask(cluster: &Cluster, node: NodeId) -> Option<Progress> {
+    if node == cluster.me() {
+        return Some(own(&cluster.store).await);
+    }
+    request(cluster, node, node, timing::PROGRESS_REQUEST.get()).await
+}
+
+async fn ask_through_voters(cluster: &Cluster, view: &View, node: NodeId) -> Option<Progress> {
+    let suspects = cluster.suspects();
+    let voters = view.members().voters.iter().copied();
+    let relays = voters.filter(|voter| *voter != node && *voter != cluster.me() && !suspects.contains(voter));
+
+    let limit = 2 * timing::PROGRESS_REQUEST.get();
+    let relayed = |relay| Box::pin(async move { request(cluster, relay, node, limit).await.ok_or(()) });
+    let requests: Vec<_> = relays.take(RELAYS).map(relayed).collect();
+    if requests.is_empty() {
+        return None;
+    }
+
+    let (progress, _) = select_ok(requests).await.ok()?;
+    Some(progress)
+}
+
+async fn request(cluster: &Cluster, to: NodeId, node: NodeId, limit: Duration) -> Option<Progress> {
+    match cluster.mesh.request_for(to, Request::Progress { node: node.0 }, limit).await {
+        Ok(Response::Progress(progress)) => Some(progress),
+        _ => None,
+    }
+}
+
+async fn own(store: &Store) -> Progress {
+    // A stalled disk can block the replica's thread, and the response must not depend on it.
+    let status = timeout(timing::PROGRESS_REQUEST.get() / 4, store.status()).await.ok().flatten();
+    let is_loading_snapshot = status.is_some_and(|status| status.is_loading_snapshot);
+    let is_starting = store.staleness_warning().is_some();
+    let (applied, _) = store.view().applied();
+
+    Progress { applied, is_loading: is_loading_snapshot || is_starting }
+}

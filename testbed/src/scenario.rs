@@ -27,7 +27,6 @@ use scenario::step::Action;
 use crate::bed::{self, BedError};
 use crate::cluster::{Cluster, ClusterConfig, ClusterError, DriverKind, Machines};
 use crate::report::terminal;
-use plan::KnownFailures;
 use play::Chaos;
 use sabotage::Sabotage;
 use session::{INTERRUPTED, OnNodes, RunError, Session};
@@ -70,9 +69,6 @@ pub struct ChaosArgs {
     /// fails through only some of the nodes.
     #[arg(long, value_name = "DURATION", value_parser = document::parse_duration)]
     max_total_outage: Option<Duration>,
-    /// Also play the episodes that skein is known to fail: a change while a store is full.
-    #[arg(long)]
-    known_failures: bool,
     /// Print the first episodes of the plan, and start no cluster.
     #[arg(long, value_name = "EPISODES")]
     plan: Option<usize>,
@@ -146,12 +142,11 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         return invalid("chaos needs at least three nodes: pass --nodes 3");
     }
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
-    let known_failures = if args.known_failures { KnownFailures::Play } else { KnownFailures::Skip };
     if let Some(count) = args.plan {
         terminal::print(&format!(
             "The plan for --seed {seed}. {{0}}, {{1}}, ... are an episode's nodes, and {{rest}} is all but {{0}}."
         ));
-        for (number, episode) in (1..=count).zip(plan::Plan::new(seed, scenario.nodes, known_failures)) {
+        for (number, episode) in (1..=count).zip(plan::Plan::new(seed, scenario.nodes)) {
             terminal::print(&format!("{number}. {episode}"));
         }
         return ExitCode::SUCCESS;
@@ -167,7 +162,6 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         seed,
         duration: args.minutes,
         budget: Budget { total: args.max_total_outage, longest: args.max_outage },
-        known_failures,
         sabotage: &args.sabotage,
         skew_ms,
     };

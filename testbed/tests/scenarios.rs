@@ -125,7 +125,6 @@ budget: 60s",
 }
 
 #[test]
-#[ignore = "a node with a full store stays Ready, but no longer follows the cluster"]
 fn a_node_with_a_full_store_follows_changes_or_is_not_ready() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios/full-store.yaml");
     let run = testbed("full-store", &["run", file.to_str().unwrap()]);

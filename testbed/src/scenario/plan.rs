@@ -4,8 +4,6 @@
 //! The plan contains nothing that the manual declares unsurvivable. A node is removed only from a converged
 //! cluster, after its successor has joined and it has been drained, and never the one with the database's
 //! volume. A pause is shorter than a fencing lease and overlaps no other fault.
-//!
-//! Episodes that skein should survive, but is known not to, are left out unless they are asked for.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,13 +16,6 @@ const LONGEST_PAUSE_MS: u64 = 6000;
 /// The largest offset of a clock that has merely drifted.
 const LONGEST_DRIFT_S: i64 = 30;
 const WRONG_DATES: [&str; 3] = ["+400d", "-400d", "1970"];
-
-/// What to do with the episodes that are [known to fail](Episode::is_known_to_fail).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KnownFailures {
-    Skip,
-    Play,
-}
 
 /// How the first node of an episode is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,14 +55,6 @@ impl Step {
     }
 }
 
-impl Episode {
-    /// Whether the episode meets a defect of skein. docs/chaos-testing.md lists the same cases.
-    fn is_known_to_fail(&self) -> bool {
-        // A node with a full store stays Ready, but no longer follows the cluster.
-        self.steps.iter().any(Step::fills_disk) && self.steps.contains(&Step::CheckFreshness)
-    }
-}
-
 #[derive(Debug, Clone, Copy)]
 enum Theme {
     Single,
@@ -96,11 +79,10 @@ pub struct Plan {
     faults: Vec<String>,
     /// Faults that leave a node alive and connected.
     local_faults: Vec<String>,
-    known_failures: KnownFailures,
 }
 
 impl Plan {
-    pub fn new(seed: u64, nodes: usize, known_failures: KnownFailures) -> Plan {
+    pub fn new(seed: u64, nodes: usize) -> Plan {
         Plan {
             rng: StdRng::seed_from_u64(seed),
             nodes,
@@ -108,7 +90,6 @@ impl Plan {
             themes: Vec::new(),
             faults: Vec::new(),
             local_faults: Vec::new(),
-            known_failures,
         }
     }
 
@@ -223,12 +204,7 @@ impl Iterator for Plan {
     type Item = Episode;
 
     fn next(&mut self) -> Option<Episode> {
-        loop {
-            let episode = self.episode();
-            if self.known_failures == KnownFailures::Play || !episode.is_known_to_fail() {
-                return Some(episode);
-            }
-        }
+        Some(self.episode())
     }
 }
 
@@ -267,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_seed_decides_the_plan() {
-        let plan = |seed| Plan::new(seed, 5, KnownFailures::Skip).take(100).collect::<Vec<_>>();
+        let plan = |seed| Plan::new(seed, 5).take(100).collect::<Vec<_>>();
         assert_eq!(plan(1), plan(1));
         assert_ne!(plan(1), plan(2));
     }
@@ -277,7 +253,7 @@ mod tests {
         for (seed, count) in (0..12).zip([3, 4, 5].into_iter().cycle()) {
             let nodes: Vec<String> = (1..=count).map(|number| format!("host{number}")).collect();
             let mut verbs = BTreeSet::new();
-            for episode in Plan::new(seed, count, KnownFailures::Skip).take(80) {
+            for episode in Plan::new(seed, count).take(80) {
                 assert!(!episode.steps.contains(&Step::Replace) || episode.steps.len() == 1);
                 for step in &episode.steps {
                     let Step::Do(text) = step else { continue };
@@ -295,7 +271,7 @@ mod tests {
     #[test]
     fn disk_and_clock_faults_are_combined_with_power_cuts() {
         let mut pairs = BTreeSet::new();
-        for episode in Plan::new(1, 3, KnownFailures::Skip).take(500) {
+        for episode in Plan::new(1, 3).take(500) {
             if let [Step::Do(first), _, Step::Do(second), _] = &episode.steps[..] {
                 pairs.insert((first.split(' ').next().unwrap().to_owned(), second.clone()));
                 assert!(!second.starts_with("fill-disk") || first.starts_with("fill-disk"), "{episode}");
@@ -310,20 +286,12 @@ mod tests {
     }
 
     #[test]
-    fn only_known_failures_are_left_out_by_default() {
-        let plan = |known_failures| {
-            let episodes = Plan::new(1, 3, known_failures).take(500);
-            episodes.map(|episode| episode.to_string()).collect::<Vec<_>>()
-        };
-        let checks_full_store =
-            |line: &String| line.starts_with("fill-disk") && line.contains("check-freshness");
+    fn plans_check_a_change_on_a_full_store_and_use_every_wrong_date() {
+        let plan: Vec<String> = Plan::new(1, 3).take(500).map(|episode| episode.to_string()).collect();
 
-        for (known_failures, is_played) in [(KnownFailures::Skip, false), (KnownFailures::Play, true)] {
-            let plan = plan(known_failures);
-            assert_eq!(plan.iter().any(checks_full_store), is_played);
-            for date in WRONG_DATES {
-                assert!(plan.iter().any(|line| line.contains(date)), "{date}");
-            }
+        assert!(plan.iter().any(|line| line.starts_with("fill-disk") && line.contains("check-freshness")));
+        for date in WRONG_DATES {
+            assert!(plan.iter().any(|line| line.contains(date)), "{date}");
         }
     }
 }

@@ -17,7 +17,7 @@ use super::checks::{self, Histories};
 use super::deploy;
 use super::freshness::Freshness;
 use super::nemesis::Nemesis;
-use super::plan::{KnownFailures, Plan};
+use super::plan::Plan;
 use super::sabotage::Sabotage;
 use super::session::{RunError, Session, StopOnDrop, lock};
 use super::workloads::{self, Workloads};
@@ -29,7 +29,6 @@ pub struct Chaos<'a> {
     pub seed: u64,
     pub duration: Duration,
     pub budget: Budget,
-    pub known_failures: KnownFailures,
     pub sabotage: &'a [Sabotage],
     /// How far the nodes' clocks may differ.
     pub skew_ms: u64,
@@ -114,7 +113,7 @@ fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Resul
         due.try_for_each(|sabotage| sabotage.commit(session, workloads))
     };
     nemesis.tolerate(sabotage(true))?;
-    for (index, episode) in Plan::new(chaos.seed, nodes, chaos.known_failures).enumerate() {
+    for (index, episode) in Plan::new(chaos.seed, nodes).enumerate() {
         session.note(format!("episode {}", index + 1));
         if !nemesis.play(&episode)? || Duration::from_millis(session.now_ms()) >= chaos.duration {
             break;

@@ -81,6 +81,8 @@ mod failing_disk;
 mod failover_check;
 #[path = "cluster/fencing.rs"]
 mod fencing;
+#[path = "cluster/fitness.rs"]
+mod fitness;
 #[path = "cluster/getting_started.rs"]
 mod getting_started;
 #[path = "cluster/healing.rs"]

@@ -96,7 +96,7 @@ async fn store(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
 fn members_input(store: &Store) -> liveness::Input {
     let view = store.view();
     let members = in_view(&view);
-    let (millis, now) = (clock::millis(), clock::wall());
+    let (millis, now) = (clock::millis(), clock::agreed());
     let wall = now.as_millisecond();
     let at = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
     let node = |member: &Member| {
@@ -188,8 +188,8 @@ async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) ->
         if Health::of(&node) >= health {
             return true;
         }
-        let mut new = health::with_health(&node.clone().without_resource_version(), health, clock::wall());
-        api::managed::system::record(Node::KIND, &node, &mut new, clock::wall());
+        let mut new = health::with_health(&node.clone().without_resource_version(), health, clock::agreed());
+        api::managed::system::record(Node::KIND, &node, &mut new, clock::agreed());
         let plan =
             TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec());
         match cluster.store.transact(plan.build(), Some(epoch)).await {

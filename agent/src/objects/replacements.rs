@@ -30,7 +30,7 @@ impl Objects {
             return Ok(BTreeMap::new());
         }
 
-        let now = Now { millis: clock::millis(), wall: clock::wall() };
+        let now = Now { millis: clock::millis(), wall: clock::agreed() };
         let view = view.clone();
         let pods = pods.to_vec();
         let loaded = clock::blocking(move || Rehearsal::new(view, now, network, clock::random_u64(), &pods));

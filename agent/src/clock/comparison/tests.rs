@@ -1,3 +1,5 @@
+//! Tests of the comparison of clocks.
+
 use super::*;
 
 const MINUTE_MS: i64 = 60_000;

@@ -126,7 +126,8 @@ async fn store_verdict(cluster: &Cluster, epoch: Epoch, id: NodeId, verdict: Opt
     let Some(entry) = view.get(key.as_bytes()) else { return };
     let Ok(node) = decode_object(entry) else { return };
 
-    let mut updated = health::with_verdict(&node.clone().without_resource_version(), verdict, clock::agreed());
+    let mut updated =
+        health::with_verdict(&node.clone().without_resource_version(), verdict, clock::agreed());
     api::managed::system::record(Node::KIND, &node, &mut updated, clock::agreed());
 
     let write =

@@ -192,5 +192,8 @@ fn the_timeout_factor_can_be_raised_after_the_links_have_become_slow() {
     world.until("the factor is stored", || {
         world.host(1).run(["skein", "cluster", "timeout-factor", "5"]).unwrap().success()
     });
-    assert!(world.run(2, &["skein", "cluster", "status"]).contains("Timeouts:  factor 5"));
+    // The status shows a node's own state, which the change has yet to reach over the slow link.
+    world.until("another node has it", || {
+        world.run(2, &["skein", "cluster", "status"]).contains("Timeouts:  factor 5")
+    });
 }

@@ -22,7 +22,10 @@ fn job(name: &str, line: &str, node: &str, mut spec: Value) -> Value {
             "containers": [{"name": "c", "image": "small:1", "command": ["sh", "-c", line]}],
         },
     });
-    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec})
+
+    // A later annotation would shorten a fenced pod's lease only once its node has seen it.
+    let metadata = json!({"name": name, "annotations": {FAILOVER_DELAY: "false"}});
+    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
 }
 
 fn ignoring_disruptions() -> Value {
@@ -125,9 +128,6 @@ fn a_node_is_killed(world: &World, index: usize) {
         node,
         &[("again", json!({})), ("once", json!({"backoffLimit": 0})), ("free", ignoring_disruptions())],
     );
-    for name in ["again", "once", "free"] {
-        world.run(0, &["skein", "annotate", "job", name, &format!("{FAILOVER_DELAY}=false")]);
-    }
     world.host(index).kill(Kind::Silent).unwrap();
     until_replaced(world, "again", node, 1);
     until_replaced(world, "free", node, 0);

@@ -6,6 +6,7 @@
 mod devices;
 mod usage;
 mod version;
+mod weight;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,6 +22,7 @@ use crate::ids::{ContainerName, PodUid};
 pub(crate) use devices::DeviceFilter;
 pub use usage::{Counters, Process, Usage};
 pub use version::CgroupVersion;
+use weight::CpuWeight;
 
 const KILL_ROUNDS: u32 = 400;
 const KILL_PAUSE: Duration = Duration::from_millis(5);
@@ -137,7 +139,7 @@ impl Cgroups {
     /// Sets a pod's CPU weight relative to other pods. Its cgroup exists once its first container has been
     /// created.
     pub fn weigh_pod(&self, uid: &PodUid, shares: u64) -> Result<(), CgroupError> {
-        self.set_cpu_weight(&format!("{}/pod{uid}", self.parent), shares)
+        self.set_cpu_weight(&format!("{}/pod{uid}", self.parent), CpuWeight::of_pod(shares))
     }
 
     /// Limits the processes and threads of a pod. It has no effect without the `pids` controller.
@@ -175,20 +177,20 @@ impl Cgroups {
         name: &ContainerName,
         shares: u64,
     ) -> Result<(), CgroupError> {
-        self.set_cpu_weight(&self.container(uid, name), shares)
+        self.set_cpu_weight(&self.container(uid, name), CpuWeight::of_container(shares))
     }
 
-    fn set_cpu_weight(&self, path: &str, shares: u64) -> Result<(), CgroupError> {
-        let shares = shares.clamp(2, 262_144);
+    fn set_cpu_weight(&self, path: &str, weight: CpuWeight) -> Result<(), CgroupError> {
         for hierarchy in
             self.hierarchies.iter().filter(|h| self.unified || h.controllers.iter().any(|c| c == "cpu"))
         {
             let directory = below(&hierarchy.mount, path);
-            // v2 weights range from 1 to 10,000.
-            let (file, value) = match self.unified {
-                true => ("cpu.weight", 1 + (shares - 2) * 9_999 / 262_142),
-                false => ("cpu.shares", shares),
+            let (file, value) = if self.unified {
+                ("cpu.weight", weight.v2_weight)
+            } else {
+                ("cpu.shares", weight.v1_shares)
             };
+
             // There is nothing to set if the CPU controller is disabled.
             let file = directory.join(file);
             if file.exists() {

@@ -73,6 +73,14 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
             CgroupVersion::V2 => assert_eq!(read("", "cpu.max"), "25000 100000"),
         }
 
+        let weight = || match CgroupVersion::of_host().unwrap() {
+            CgroupVersion::V1 => read("/cpu", "cpu.shares"),
+            CgroupVersion::V2 => read("", "cpu.weight"),
+        };
+        let at_start = weight();
+        host.runtime().weigh(&uid, 512, vec![(crate::harness::container("main"), 512)]).await.unwrap();
+        assert_eq!(weight(), at_start, "an adopted container weighs as much as a new one");
+
         let score = std::fs::read_to_string(format!("/proc/{}/oom_score_adj", started.pid)).unwrap();
         let own = std::fs::read_to_string("/proc/self/oom_score_adj").unwrap();
         let lowest = if has_sys_resource() { "-999" } else { own.trim() };

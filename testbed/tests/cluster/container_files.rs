@@ -116,7 +116,7 @@ fn process_settings(sh: &Shell<'_>) {
             false => ("skein exec set cat /sys/fs/cgroup/memory.low", "33554432"),
         },
         (&cgroup("memory/memory.memsw.limit_in_bytes", "memory.swap.max"), if is_v1 { "100663296" } else { "33554432" }),
-        (&cgroup("cpu/cpu.shares", "cpu.weight"), if is_v1 { "2048" } else { "79" }),
+        (&cgroup("cpu/cpu.shares", "cpu.weight"), if is_v1 { "2048" } else { "174" }),
         ("skein exec set sh -c 'for d in /dev/sensor /dev/dri/card /opt/zero; do head -c 3 $d | wc -c; done'", "3 3 3"),
         ("skein exec set sh -c 'mknod /dev/made c 1 3; echo > /dev/made; mknod /dev/disk b 7 0; head -c 1 /dev/disk'", "!/dev/disk: Operation not permitted"),
         ("skein stop set; skein wait set", "set 42"),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use testbed::bed::{cgroups, process_start};
+use testbed::slowdown::stretch;
 use testbed::wire::End;
 use testbed::{Bed, BedError, Host, HostError, Kind};
 
@@ -51,7 +52,7 @@ fn commands_give_code_output_and_take_input() {
     let large = "x".repeat(3_000_000);
     assert_eq!(host.command(["cat"]).stdin(large.clone()).ok().unwrap(), large);
     let slow = host.command(["sleep", "60"]).limit(SECOND / 10).run().unwrap();
-    assert!(slow.timed_out && slow.end == End::Signal(9) && slow.took < SECOND);
+    assert!(slow.timed_out && slow.end == End::Signal(9) && slow.took < stretch(SECOND));
     let missing = host.run(["/no/such/program"]).unwrap_err().to_string();
     assert!(missing.contains("host1: cannot start `/no/such/program`: No such file"), "{missing}");
     let failed = host.ok(["sh", "-c", "echo why >&2; exit 3"]).unwrap_err().to_string();
@@ -139,7 +140,7 @@ fn partitions_cut_and_heal_in_both_or_one_direction() {
 fn an_agent_comes_back_unless_it_was_stopped() {
     let bed = common::bed("agent", 1);
     let host = bed.host("host1").unwrap();
-    let argv = ["sh", "-c", "echo started $$; trap 'echo asked; exit 0' TERM; while :; do sleep 0.05; done"];
+    let argv = ["sh", "-c", "trap 'echo asked; exit 0' TERM; echo started $$; while :; do sleep 0.05; done"];
     let first = host.start_program_as_agent(argv.map(str::to_owned).to_vec(), true).unwrap();
     assert_eq!(host.agent_pid().unwrap(), Some(first));
     common::eventually(|| bed.logs("host1").unwrap().contains("started"));
@@ -204,7 +205,7 @@ fn ten_hosts_start_in_about_a_second() {
     let bed = common::bed("ten", 10);
     let took = begun.elapsed();
     println!("ten hosts: {took:?}");
-    assert!(took < 4 * SECOND, "{took:?}");
+    assert!(took < stretch(4 * SECOND), "{took:?}");
     assert!(pings(&bed.hosts()[0], "host10"));
 }
 

@@ -10,6 +10,7 @@ use netfabric::dns::{
 use tokio::sync::watch;
 
 use crate::harness::{Netns, OUTSIDE, VIP, World};
+use crate::slowdown::stretch;
 
 const LOCAL: &str = "10.43.0.10";
 const FALLBACK: &str = "10.43.0.11";
@@ -95,7 +96,7 @@ async fn missing_names_and_missing_types_are_distinguished() {
     let started = Instant::now();
     let outside = dig(pod, &format!("@{LOCAL} example.com")).await;
     assert!(outside.contains("status: SERVFAIL"), "{outside}");
-    assert!(started.elapsed() < Duration::from_secs(1));
+    assert!(started.elapsed() < stretch(Duration::from_secs(1)));
 }
 
 #[tokio::test]

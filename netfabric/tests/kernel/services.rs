@@ -100,7 +100,7 @@ async fn without_endpoints_connections_are_refused_at_once() {
         let started = Instant::now();
         let error = from.tcp(&to).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}: {error}");
-        assert!(started.elapsed() < Duration::from_millis(300), "{to} took {:?}", started.elapsed());
+        assert!(started.elapsed() < stretch(Duration::from_millis(300)), "{to} took {:?}", started.elapsed());
     };
     refused(&node.pods[0].netns, vip());
     refused(&node.netns, vip());

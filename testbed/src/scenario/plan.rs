@@ -63,6 +63,8 @@ enum Theme {
     Overlap,
     /// A bad disk or clock, and then a power cut of that node or another.
     UnfitAndKill,
+    /// Syncs that outlast an election timeout on every node, and then a power cut of one.
+    SlowDisksAndKill,
     QuorumLoss,
     Pause,
     Drain,
@@ -98,7 +100,7 @@ impl Plan {
         if self.themes.is_empty() {
             self.themes =
                 vec![Single, Single, Single, Overlap, Overlap, QuorumLoss, Pause, Drain, Rollout, Replace];
-            self.themes.extend([Change, Change, UnfitAndKill, UnfitAndKill]);
+            self.themes.extend([Change, Change, UnfitAndKill, UnfitAndKill, Theme::SlowDisksAndKill]);
             self.themes.shuffle(&mut self.rng);
         }
         self.themes.pop().unwrap_or(Single)
@@ -172,6 +174,11 @@ impl Plan {
             Theme::UnfitAndKill => {
                 let cut = ["kill {0}", "reboot {0}", "kill {1}"][self.rng.random_range(0..3)];
                 vec![self.local_fault(), self.wait(0, 4000), step(cut), self.wait(3000, 16_000)]
+            }
+            Theme::SlowDisksAndKill => {
+                let sync_ms = self.rng.random_range(700..=2000);
+                let slow = (0..self.nodes).map(|role| Step::Do(format!("slow-disk {{{role}}} {sync_ms}ms")));
+                slow.chain([self.wait(0, 6000), step("kill {0}"), self.wait(10_000, 25_000)]).collect()
             }
             Theme::QuorumLoss => {
                 let verb = if self.rng.random() { "kill" } else { "stop-agent" };

@@ -3,7 +3,9 @@
 //! Routes and retries commands, treating keys and values as opaque. The replica runs on its own thread
 //! (`replica_thread`).
 
+mod deadline;
 mod decode;
+mod disk_thread;
 mod driver_backlog;
 mod forward;
 pub(crate) mod full_disks;
@@ -23,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_store::{
-    Command, Compare, Entry, Epoch, Expect, Input, Key, MemberChange, NodeId, Op, Outcome, Revision,
-    SessionId, Status, Transaction, View,
+    Command, Compare, Entry, Epoch, Expect, FileDisk, FinishedJob, Input, Key, MemberChange, NodeId, Op,
+    Outcome, Revision, SessionId, Status, Transaction, View,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -35,6 +37,7 @@ pub use decode::{all, decode_object, shared_object};
 
 /// The prefix of the keys that store streams may write. Other keys hold API objects, which must pass admission.
 pub const STREAM_KEYS: &[u8] = b"stream/";
+use deadline::Deadline;
 use forward::Forward;
 use full_disks::FullDisks;
 pub use prefix_changes::PrefixChanges;
@@ -54,6 +57,8 @@ pub enum ReplicaRequest {
     Change(Vec<MemberChange>, oneshot::Sender<Outcome>),
     Read(oneshot::Sender<Result<(), String>>),
     Status(oneshot::Sender<Status>),
+    IsLoadingSnapshot(oneshot::Sender<bool>),
+    JobFinished(FinishedJob<FileDisk>),
     Stop,
 }
 
@@ -243,7 +248,7 @@ impl Store {
             let store = store.clone();
             async move { store.read_index().await }
         });
-        tokio::time::timeout(timing::REQUEST_DEADLINE.get(), answer).await.ok()?.ok()
+        self.until(Deadline::from_now(), answer).await?.ok()
     }
 
     /// The local state ([`Store::local`]) once it has reached `revision`. `None` on timeout.
@@ -280,16 +285,19 @@ impl Store {
         answer.await.ok()
     }
 
+    pub async fn is_loading_snapshot(&self) -> bool {
+        let (reply, answer) = oneshot::channel();
+        self.0.requests.send(ReplicaRequest::IsLoadingSnapshot(reply)).is_ok() && answer.await == Ok(true)
+    }
+
     /// Applies a transaction exactly once through the current leader, retrying until the deadline.
     pub async fn transact(
         &self,
         transaction: Transaction,
         epoch: Option<Epoch>,
     ) -> Result<Revision, TransactError> {
-        let limit = timing::REQUEST_DEADLINE.get() + timing::REPLICA_OUTCOME_GRACE;
         let began = clock::monotonic();
-        let done = tokio::time::timeout(limit, self.transact_within(transaction, epoch)).await;
-        let done = done.unwrap_or(Err(TransactError::Unknown));
+        let done = self.transact_within(transaction, epoch).await;
         let result = match done {
             Ok(_) => "applied",
             Err(TransactError::CompareFailed { .. }) => "conflict",
@@ -308,10 +316,11 @@ impl Store {
         if self.disk_full_error().is_some() {
             return Err(self.no_outcome_error(false));
         }
-        let deadline = clock::millis() + timing::REQUEST_DEADLINE.get().as_millis() as u64;
-        let slot = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), self.0.session_pool.acquire()).await;
-        let slot = slot.ok().flatten().ok_or_else(|| self.no_outcome_error(false))?;
-        let session = slot.session(|id| self.open_session(id, deadline)).await?;
+        let deadline = Deadline::from_now();
+        let slot = self.until(deadline, self.0.session_pool.acquire()).await;
+        let slot = slot.flatten().ok_or_else(|| self.no_outcome_error(false))?;
+        let session = self.until(deadline, slot.session(|id| self.open_session(id, deadline))).await;
+        let session = session.ok_or_else(|| self.no_outcome_error(false))??;
         let command = Command::Transact { session, sequence: slot.sequence, epoch, transaction };
         let (outcome, uncertain) = self.propose_with_retries(&command, deadline).await;
         match outcome.ok_or_else(|| self.no_outcome_error(uncertain))? {
@@ -337,7 +346,7 @@ impl Store {
 
     /// Opens this boot's session, and closes those of the previous boot, whose requests have ended.
     pub async fn begin_session(&self, previous: Option<SessionId>) -> Result<SessionId, TransactError> {
-        let deadline = clock::millis() + timing::REQUEST_DEADLINE.get().as_millis() as u64;
+        let deadline = Deadline::from_now();
         let session = self.0.session_pool.first_session(|id| self.open_session(id, deadline)).await?;
         let view = self.linearizable().await;
         let is_open = |session: &SessionId| view.as_ref().is_none_or(|view| view.has_session(*session));
@@ -361,7 +370,7 @@ impl Store {
         closed
     }
 
-    async fn open_session(&self, session: SessionId, deadline: u64) -> Result<SessionId, TransactError> {
+    async fn open_session(&self, session: SessionId, deadline: Deadline) -> Result<SessionId, TransactError> {
         match self.propose_with_retries(&Command::OpenSession { session }, deadline).await.0 {
             Some(Outcome::Applied { .. }) => Ok(session),
             Some(Outcome::Refused(why)) => Err(TransactError::Refused(why.to_string())),
@@ -370,18 +379,19 @@ impl Store {
     }
 
     /// Proposes until there is a final outcome. The flag says whether an unanswered attempt may have been applied.
-    async fn propose_with_retries(&self, command: &Command, deadline: u64) -> (Option<Outcome>, bool) {
+    async fn propose_with_retries(&self, command: &Command, deadline: Deadline) -> (Option<Outcome>, bool) {
         let mut retry = Retry::default();
         loop {
-            let outcome = retry.settle(self.propose(command, deadline).await);
-            if outcome.is_some() || clock::millis() >= deadline {
+            let attempt = self.until(deadline, self.propose(command, deadline)).await;
+            let outcome = retry.settle(attempt.unwrap_or(Attempt::NoAnswer));
+            if outcome.is_some() || deadline.has_passed(retry.uncertain() && self.is_worth_waiting()) {
                 return (outcome, retry.uncertain());
             }
             tokio::time::sleep(timing::RETRY_PAUSE).await;
         }
     }
 
-    async fn propose(&self, command: &Command, deadline: u64) -> Attempt {
+    async fn propose(&self, command: &Command, deadline: Deadline) -> Attempt {
         let Leadership { leader, term, .. } = *self.0.leadership.borrow();
         match leader {
             None => Attempt::NotSent,
@@ -396,7 +406,7 @@ impl Store {
                 let replaced =
                     |now: &Leadership| now.leader.is_some_and(|id| (id, now.term) != (leader, term));
                 tokio::select! {
-                    attempt = self.0.forward.propose((leader, term), command, deadline) => attempt,
+                    attempt = self.0.forward.propose((leader, term), command) => attempt,
                     // A dead leader never responds, so retry with the next one immediately, even if it is the
                     // same node after a restart.
                     _ = leadership.wait_for(replaced) => Attempt::NoAnswer,
@@ -407,13 +417,14 @@ impl Store {
 
     /// Proposes at this node's own replica. Forwarded commands also end up here.
     pub async fn propose_here(&self, command: Command) -> Option<Outcome> {
-        self.propose_until(command, clock::millis() + timing::REQUEST_DEADLINE.get().as_millis() as u64).await
+        let deadline = Deadline::from_now();
+        self.until(deadline, self.propose_until(command, deadline)).await?
     }
 
     /// Like [`Store::propose_here`], with a deadline. A command that times out may still be applied.
-    async fn propose_until(&self, command: Command, deadline: u64) -> Option<Outcome> {
+    async fn propose_until(&self, command: Command, deadline: Deadline) -> Option<Outcome> {
         let (reply, answer) = oneshot::channel();
-        self.0.requests.send(ReplicaRequest::Propose(command, deadline, reply)).ok()?;
+        self.0.requests.send(ReplicaRequest::Propose(command, deadline.extended(), reply)).ok()?;
         answer.await.ok()
     }
 

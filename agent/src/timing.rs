@@ -67,8 +67,8 @@ pub const EVICTION_PAUSE_WINDOW: Duration = ms(60_000);
 pub const EVICTION_PAUSE_RELEASE: Duration = ms(300_000);
 /// How long a client request waits for a leader.
 pub const REQUEST_DEADLINE: Stretched = Stretched(ms(3_000));
-/// How long past its deadline a write waits for the replica's outcome, which a stalled disk can delay.
-pub const REPLICA_OUTCOME_GRACE: Duration = ms(500);
+/// How much longer it waits for slow disks, while there is a leader. A write takes up to three syncs.
+pub const SLOW_DISK_GRACE: Duration = ms(12_000);
 /// How long a starting node waits for a leader before it serves its last known committed state. Shorter than
 /// the request deadline, so that the first request is served too.
 pub const LEADERLESS_START: Stretched = Stretched(ms(2_500));
@@ -152,7 +152,11 @@ pub const EVENT_LIFETIME: Duration = ms(3_600_000);
 pub const TOKEN_LIFETIME: Duration = ms(3_600_000);
 /// Interval at which a node renews the leases of its fenced pods.
 pub const LEASE_RENEWAL: Duration = ms(1_000);
-/// Timeout of one attempt to renew the leases, directly or through other nodes.
+/// How long a node waits for its own read before it also asks other nodes to confirm its leases.
+pub const LEASE_RELAY_DELAY: Duration = ms(300);
+/// Timeout of that read, which waits for the node's disk. Its lease starts before it, so it must be much shorter.
+pub const LEASE_OWN_READ: Duration = ms(4_000);
+/// Timeout of one attempt to renew the leases through other nodes.
 pub const LEASE_READ: Duration = ms(1_500);
 /// How long a stopping agent tries to give up its leases.
 pub const DISARM: Duration = ms(5_000);

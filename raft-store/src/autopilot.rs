@@ -57,14 +57,14 @@ pub fn wanted_voters(members: usize, pinned: Option<usize>) -> usize {
 #[derive(Clone, Debug, Default)]
 pub struct Autopilot {
     dead_since: BTreeMap<NodeId, Millis>,
-    /// When each voter last acknowledged anything. A node whose disk hangs still responds to pings.
+    /// When each voter last responded to Raft. A node whose replica hangs still responds to pings.
     heard: BTreeMap<NodeId, Millis>,
     learns_since: BTreeMap<NodeId, Millis>,
     /// Learners that failed to catch up, and when they may be tried again.
     backoff_until: BTreeMap<NodeId, Millis>,
     /// Learners that never responded during their first attempt.
     late: BTreeSet<NodeId>,
-    /// The last log index at an evaluation at least `timing::CAUGHT_UP_MS` ago, and the sample that will
+    /// The commit index at an evaluation at least `timing::CAUGHT_UP_MS` ago, and the sample that will
     /// replace it.
     held: Option<(Millis, u64)>,
     next_held: Option<(Millis, u64)>,
@@ -135,7 +135,10 @@ impl Autopilot {
                 _ => timing::PROMOTION_MS,
             };
             let holds = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
-            if now.since(since) >= limit_ms && !holds && !self.backoff_until.contains_key(id) {
+            if holds {
+                // On slow disks it falls behind with every write, while its promotion may wait for one.
+                self.learns_since.insert(*id, now);
+            } else if now.since(since) >= limit_ms && !self.backoff_until.contains_key(id) {
                 // An unresponsive node may only be starting, or joining this cluster epoch, so it gets a
                 // second chance soon.
                 let is_late = peer.is_none_or(|peer| !peer.recent_active) && self.late.insert(*id);
@@ -164,7 +167,7 @@ impl Autopilot {
                 *heard = now;
             }
         }
-        let look = (now, status.last_index);
+        let look = (now, status.commit);
         let due =
             |at: &Option<(Millis, u64)>| at.is_some_and(|(at, _)| now.since(at) >= timing::CAUGHT_UP_MS);
         if due(&self.next_held) {

@@ -18,7 +18,7 @@ pub struct Config {
     /// Bytes of log after which a snapshot is written and old segments are deleted. The threshold grows with
     /// the snapshot.
     pub snapshot_every_bytes: u64,
-    /// Bytes of a snapshot to write and sync in one `advance`, in addition to the log. Steps get larger when
+    /// Bytes of a snapshot to write and sync in one round, in addition to the log. Steps get larger when
     /// the log grows quickly.
     pub snapshot_step_bytes: usize,
     /// The total size of all objects above which this replica, as leader, rejects new keys.

@@ -64,7 +64,7 @@ pub enum Input {
         suspected: Vec<NodeId>,
     },
     /// How long the last `advance` took, so that a leader with a slow disk can transfer leadership. Ignored
-    /// if that round wrote nothing.
+    /// if that round wrote nothing. A driver that calls `poll` instead does not send it.
     Synced {
         /// Milliseconds.
         took_ms: u64,
@@ -206,8 +206,6 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// This replica's feed, if it has one.
     pub fed_by: Option<FedBy>,
-    /// Whether it is receiving or loading a snapshot, during which its applied index does not advance.
-    pub is_loading_snapshot: bool,
     /// The number of subscribers that this replica feeds.
     pub feeds: usize,
     /// The last feeder whose data differed from this replica's, and the index of the difference.

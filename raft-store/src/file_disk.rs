@@ -178,7 +178,6 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.writes.changes();
         let file = self.file("writing", name)?;
         file.write_all_at(bytes, offset).map_err(|e| DiskError::new("writing", name, e))
     }
@@ -188,21 +187,12 @@ impl Disk for FileDisk {
         self.writes.perform(offset, sectors)
     }
 
-    fn begin_write_through(&mut self, name: &str, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
-        self.turn_to(name)?;
-        self.writes.begin(offset, sectors)
-    }
-
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        if self.writes.covers(name)? {
-            return Ok(());
-        }
         let file = self.file("sync", name)?;
         file.sync_data().map_err(|e| DiskError::new("sync", name, e))
     }
 
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError> {
-        self.writes.changes();
         let file = self.file("truncation", name)?;
         // A shorter length is metadata that `fdatasync` need not write, so do a full sync here.
         file.set_len(length).and_then(|()| file.sync_all()).map_err(|e| DiskError::new("truncation", name, e))

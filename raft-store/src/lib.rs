@@ -2,16 +2,18 @@
 //! Kubernetes.
 //!
 //! The crate uses no sockets and no clock, and does I/O only through the `Disk` trait. It uses threads only
-//! to speed up long operations and, in `FileDisk`, for durable writes; results do not depend on them. A
-//! driver owns one [`Replica`] on one thread and repeats this *round*:
+//! to speed up long operations; results do not depend on them. A driver owns one [`Replica`] on one thread
+//! and repeats this *round*:
 //!
-//! 1. Pass each pending input to [`Replica::handle`], including an `Input::Tick` every `timing::TICK_MS`.
-//! 2. Call [`Replica::outbox`] and send the messages, so that a leader's appends travel while its own disk is
-//!    writing.
-//! 3. Call [`Replica::persist`], which does one write and one sync for the whole round, and perform its
-//!    effects.
-//! 4. Call [`Replica::advance`] to end the round. If this or the previous call fails, exit the process.
-//! 5. Perform the effects in order, and start the next round no later than [`Replica::due`].
+//! 1. Pass each pending input to [`Replica::handle`], including an `Input::Tick` every `timing::TICK_MS`, and
+//!    the result of a disk job to [`Replica::finish_job`].
+//! 2. Call [`Replica::outbox`] and send the messages, which peers are waiting for.
+//! 3. Call [`Replica::poll`] and perform its effects in order. If it fails, exit the process.
+//! 4. After each of these two calls, start the job of [`Replica::take_job`] on another thread.
+//! 5. Start the next round no later than [`Replica::due`].
+//!
+//! A driver without a second thread calls [`Replica::advance`] instead of steps 3 and 4. It then sends no
+//! heartbeats during a sync, so a slow disk causes elections.
 //!
 //! Read `replica` first, then `log`, then `state`. The driver is responsible for forwarding and retrying
 //! proposals, failure detection, authentication and encryption.
@@ -68,6 +70,7 @@ pub use effect::{Effect, Fatal, FedBy, Input, MemberChange, PeerStatus, ReadFail
 pub use file_disk::{FileDisk, FileDiskError};
 pub use ids::{ClusterId, Epoch, Millis, NodeId, ProposalId, ReadId, Revision, SessionId};
 pub use log::LogError;
+pub use log::job::{DiskJob, FinishedJob};
 pub use log::recover::OpenError;
 pub use members::Members;
 pub use replica::Replica;

@@ -21,6 +21,10 @@ pub const COMMAND_BYTES: usize = 4 << 20;
 pub const COMMAND_CLAIM: usize = 2 * COMMAND_BYTES;
 /// The maximum total size of uncommitted proposals.
 pub const UNCOMMITTED_BYTES: u64 = 32 << 20;
+/// A log batch takes no more inputs once it has this many bytes, so that it fits in the reserve for a full disk.
+pub const BATCH_BYTES: usize = 2 << 20;
+/// The maximum size of the proposals, and of the messages, that wait for a busy disk.
+pub const DEFERRED_BYTES: usize = 64 << 20;
 /// Bytes of entries in one append message.
 pub const APPEND_BYTES: u64 = 1 << 20;
 /// The maximum number of appends in flight to one follower.

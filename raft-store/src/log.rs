@@ -1,11 +1,12 @@
 //! The write-ahead log: batches in segment files, plus snapshot files.
 //!
-//! One batch holds everything that one Raft round must persist. Batch n+1 is not written until batch n is
+//! One batch holds what Raft has produced since the previous one. Batch n+1 is not written until batch n is
 //! synced. The file format is in docs/formats/raft-store.md.
 
 pub(crate) mod batch;
 mod fedfile;
 pub(crate) mod identity;
+pub(crate) mod job;
 pub(crate) mod outbound;
 pub(crate) mod recover;
 pub(crate) mod segment;
@@ -19,7 +20,6 @@ use crate::disk::{Disk, DiskError, SECTOR};
 use crate::state::State;
 use batch::{Batch, Chain};
 use identity::Identity;
-use outbound::{Promises, Unsynced};
 use segment::Segment;
 
 /// A failed write to the log. The replica stops, because the disk's contents are unknown until they are read again.
@@ -69,24 +69,6 @@ pub(crate) struct Log<D> {
     /// The disk is full: the reserve was released or could not be created.
     disk_full: bool,
     rng: SmallRng,
-}
-
-/// A write that is not durable yet. Its messages are withheld until [`Log::sync`].
-pub(crate) struct PendingWrite {
-    promises: Promises,
-    batch: Pending,
-}
-
-enum Pending {
-    Nothing,
-    Unwritten(Batch),
-    Written(WrittenBatch),
-}
-
-struct WrittenBatch {
-    batch: Batch,
-    bytes: u64,
-    chain: Chain,
 }
 
 /// A file that reserves one segment of space, so that votes and commit indexes can still be written on a full disk.
@@ -283,66 +265,30 @@ impl<D: Disk> Log<D> {
         self.writing.is_some()
     }
 
-    /// Makes everything in `unsynced` durable, then returns the messages that waited for it.
-    pub(crate) fn persist(&mut self, unsynced: Unsynced) -> Result<Promises, LogError> {
-        let pending_write = self.prepare_write(unsynced)?;
-        self.sync(pending_write)
+    /// Whether [`Log::continue_snapshot`] has anything to write or delete.
+    pub(crate) fn has_snapshot_work(&self) -> bool {
+        self.writing.is_some() || !self.obsolete_files.is_empty() || self.has_covered_segment()
     }
 
-    /// Writes the batch and starts the sync, if appending to the current segment is all that is needed.
-    /// Nothing else is written until the result is passed to [`Log::sync`].
-    pub(crate) fn write_ahead(&mut self, unsynced: Unsynced) -> Result<PendingWrite, LogError> {
-        let mut pending_write = self.prepare_write(unsynced)?;
-        pending_write.batch = match pending_write.batch {
-            Pending::Unwritten(batch) if self.fits(&batch) => {
-                let (bytes, written) = self.encode(batch);
-                self.disk.begin_write_through(&self.current_name, self.end, &bytes)?;
-                Pending::Written(written)
-            }
-            other => other,
-        };
-        Ok(pending_write)
-    }
-
-    fn prepare_write(&mut self, unsynced: Unsynced) -> Result<PendingWrite, LogError> {
-        let (hard_state, mut promises) = unsynced.into_parts();
-        if let Some(state) = &promises.install {
-            self.install_snapshot(state)?;
+    /// Makes the hard state and the entries durable, as one batch.
+    pub(crate) fn persist(&mut self, hard_state: HardState, entries: Vec<Entry>) -> Result<(), LogError> {
+        if planted!(VoteNotWritten) && entries.is_empty() {
+            self.hard_state = hard_state;
+            return Ok(());
         }
-        let wanted =
-            promises.install.is_some() || !promises.entries.is_empty() || self.must_write(&hard_state);
-        let batch = match wanted {
-            true => {
-                let entries = std::mem::take(&mut promises.entries);
-                Pending::Unwritten(Batch { hard_state, entries })
-            }
-            false => Pending::Nothing,
-        };
-        Ok(PendingWrite { promises, batch })
-    }
-
-    /// Completes the write and the sync, then returns the messages that waited for it.
-    pub(crate) fn sync(&mut self, pending_write: PendingWrite) -> Result<Promises, LogError> {
-        let PendingWrite { mut promises, batch } = pending_write;
-        match batch {
-            Pending::Nothing => {}
-            Pending::Unwritten(batch) => promises.entries = self.append(batch)?,
-            Pending::Written(written) => promises.entries = self.sync_batch(written)?,
-        }
-        if promises.install.is_some() {
-            self.bytes_since_snapshot = 0;
-            self.drop_covered()?;
-        }
-        Ok(promises)
+        self.append(Batch { hard_state, entries })
     }
 
     /// Persists the commit index if the one on disk is older.
     pub(crate) fn persist_commit(&mut self, commit: u64) -> Result<(), LogError> {
-        if commit <= self.hard_state.commit || planted!(CommitForgotten) {
+        if planted!(CommitForgotten) {
+            self.hard_state.commit = self.hard_state.commit.max(commit);
+        }
+        if commit <= self.hard_state.commit {
             return Ok(());
         }
         let hard_state = HardState { commit, ..self.hard_state.clone() };
-        self.append(Batch { hard_state, entries: Vec::new() }).map(drop)
+        self.append(Batch { hard_state, entries: Vec::new() })
     }
 
     /// Starts a snapshot of the state. `continue_snapshot` writes it.
@@ -435,16 +381,16 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    fn must_write(&self, hard_state: &HardState) -> bool {
-        !planted!(VoteNotWritten)
-            && (hard_state.term != self.hard_state.term || hard_state.vote != self.hard_state.vote)
-    }
-
     /// Replaces the state and the log with a snapshot from the leader or a feed.
     ///
     /// The snapshot file is written first, because `recover` prefers it to a log that ends earlier. The hard state and
     /// the following entries are then written as one batch, so that a commit index never precedes its entries.
-    fn install_snapshot(&mut self, state: &State) -> Result<(), LogError> {
+    pub(crate) fn install(
+        &mut self,
+        state: &State,
+        hard_state: HardState,
+        entries: Vec<Entry>,
+    ) -> Result<(), LogError> {
         self.writing = None;
         let length = match self.fed.take_if(|fed| fed.is_whole(state.applied_index)) {
             Some(fed) => fed.put(&mut self.disk)?,
@@ -452,7 +398,15 @@ impl<D: Disk> Log<D> {
         };
         self.replace_snapshot(state.applied_index, length);
         self.last = (state.applied_index, state.applied_term);
-        self.new_segment(0)
+        self.new_segment(0)?;
+
+        self.append(Batch { hard_state, entries })?;
+        self.bytes_since_snapshot = 0;
+        self.drop_covered()
+    }
+
+    fn has_covered_segment(&self) -> bool {
+        self.segments.get(1).is_some_and(|next| next.begins_within(self.snapshot_index))
     }
 
     /// Removes the segments that precede one whose base the snapshot covers. They are removed oldest first,
@@ -464,7 +418,7 @@ impl<D: Disk> Log<D> {
 
     /// Removes the oldest covered segment. Returns false if there is none.
     fn drop_oldest_covered(&mut self) -> Result<bool, LogError> {
-        if self.segments.get(1).is_none_or(|next| !next.begins_within(self.snapshot_index)) {
+        if !self.has_covered_segment() {
             return Ok(false);
         }
         if self.next_sequence == self.current().first_sequence {
@@ -477,20 +431,28 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    fn append(&mut self, batch: Batch) -> Result<Vec<Entry>, LogError> {
+    fn append(&mut self, batch: Batch) -> Result<(), LogError> {
         if !self.fits(&batch) {
             self.new_segment(batch.encoded_length() as u64)?;
         }
-        let (bytes, written) = self.encode(batch);
-        if planted!(BatchNotSynced) {
-            self.disk.write_at(&self.current_name, self.end, &bytes)?;
-            return Ok(self.count(written));
-        }
-        let synced = self.disk.write_through(&self.current_name, self.end, &bytes);
+
+        let (bytes, chain) = batch.encode(self.next_sequence, &self.chain, self.current().salt);
+        let written = if planted!(BatchNotSynced) {
+            self.disk.write_at(&self.current_name, self.end, &bytes)
+        } else {
+            self.disk.write_through(&self.current_name, self.end, &bytes)
+        };
         if !planted!(SyncErrorIgnored) {
-            synced?;
+            written?;
         }
-        Ok(self.count(written))
+
+        self.end += bytes.len() as u64;
+        self.bytes_since_snapshot += bytes.len() as u64;
+        self.next_sequence += 1;
+        self.chain = chain;
+        self.last = batch.last().unwrap_or(self.last);
+        self.hard_state = batch.hard_state;
+        Ok(())
     }
 
     /// Whether the current segment, which is preallocated, has space for twice this many bytes.
@@ -500,34 +462,6 @@ impl<D: Disk> Log<D> {
 
     fn fits(&self, batch: &Batch) -> bool {
         self.end + batch.encoded_length() as u64 <= self.current().length
-    }
-
-    fn encode(&self, batch: Batch) -> (Vec<u8>, WrittenBatch) {
-        let (bytes, chain) = batch.encode(self.next_sequence, &self.chain, self.current().salt);
-        let written = WrittenBatch { batch, bytes: bytes.len() as u64, chain };
-        (bytes, written)
-    }
-
-    fn sync_batch(&mut self, written: WrittenBatch) -> Result<Vec<Entry>, LogError> {
-        if !planted!(BatchNotSynced) {
-            let synced = self.disk.sync(&self.current_name);
-            if !planted!(SyncErrorIgnored) {
-                synced?;
-            }
-        }
-        Ok(self.count(written))
-    }
-
-    /// Records a batch as durable, so that the next one follows it.
-    fn count(&mut self, written: WrittenBatch) -> Vec<Entry> {
-        let WrittenBatch { batch, bytes, chain } = written;
-        self.end += bytes;
-        self.bytes_since_snapshot += bytes;
-        self.next_sequence += 1;
-        self.chain = chain;
-        self.last = batch.last().unwrap_or(self.last);
-        self.hard_state = batch.hard_state;
-        batch.entries
     }
 
     fn current(&self) -> &Segment {

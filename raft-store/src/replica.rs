@@ -1,11 +1,12 @@
 //! One replica of the store, and the sole owner of its log, Raft node and state.
 //!
-//! Each round sends what may be sent early, persists, releases the messages that waited for the sync, applies
+//! Each round queues Raft's new data for the disk, sends the messages that depend on nothing unsynced, applies
 //! committed entries and reports the results. It does I/O only through the log's disk, reads no clock, and
 //! must never panic on a peer's input.
 
 mod apply;
 mod commit_notice;
+mod deferred;
 mod elections;
 mod expiry;
 mod feeding;
@@ -19,9 +20,10 @@ mod slow_disk;
 mod status;
 #[cfg(test)]
 mod tests;
+mod writing;
 
-use raft::eraftpb::{Entry, MessageType};
-use raft::{RawNode, Ready, SnapshotStatus, StateRole};
+use raft::eraftpb::{Entry, Message, MessageType};
+use raft::{RawNode, SnapshotStatus, StateRole};
 
 use crate::config::Config;
 use crate::consistency::Marks;
@@ -34,14 +36,16 @@ use crate::feed::recent::Recent;
 use crate::feed::serve::Feeder;
 use crate::gate::{self, Verdict};
 use crate::ids::{Millis, NodeId, Revision};
-use crate::log::outbound::{self, Cleared, Unsynced};
-use crate::log::{Log, LogError, PendingWrite};
+use crate::log::Log;
+use crate::log::job::LogSlot;
+use crate::log::outbound::{Cleared, Outbound};
 use crate::state::State;
 use crate::storage::Memory;
 use crate::view::View;
-use crate::{limits, snapshot, timing, wire};
+use crate::{limits, timing, wire};
 
 use commit_notice::CommitNotice;
+use deferred::{Deferred, Request};
 use elections::Elections;
 use expiry::Expiry;
 use housekeeping::Housekeeping;
@@ -50,12 +54,13 @@ use membership::Membership;
 use proposals::Proposals;
 use reads::Reads;
 use slow_disk::SlowDisk;
+use writing::Writes;
 
 /// One replica of the store. The crate documentation explains how a driver runs it.
 pub struct Replica<D: Disk> {
     config: Config,
     timeout_factor: u64,
-    log: Log<D>,
+    log: LogSlot<D>,
     node: RawNode<Memory>,
     state: State,
     /// The last index reported in an `Effect::Applied`, or the applied index at startup.
@@ -79,11 +84,11 @@ pub struct Replica<D: Disk> {
     begun: Option<Millis>,
     now: Millis,
     effects: Vec<Effect>,
-    /// A round that `outbox` started and `advance` will finish. Raft must not be touched in between.
-    held: Option<StartedRound>,
-    /// The entries to apply, once `persist` has made that round durable.
-    committed: Option<Vec<Entry>>,
-    inbox: Vec<Input>,
+    deferred: Deferred,
+    writes: Writes,
+    outbound: Outbound,
+    /// Committed and durable entries that have not been applied yet.
+    unapplied: Vec<Entry>,
     incoming: Option<Box<State>>,
     reported: (u64, Role, Option<NodeId>),
     elections: Elections,
@@ -101,60 +106,68 @@ impl<D: Disk> Replica<D> {
     /// Handles one input. Its effects are returned later in the round. No input can cause a panic.
     pub fn handle(&mut self, now: Millis, input: Input) {
         self.now = self.now.max(now);
-        match () {
-            () if self.stopped => {}
-            // Queued inputs keep their order.
-            () if self.is_in_round() || !self.inbox.is_empty() => self.inbox.push(input),
-            () => self.take(input),
+        if !self.stopped {
+            self.take(input);
         }
     }
 
-    /// Returns the messages that may be sent before the sync, so that a leader's appends travel while its own
-    /// disk is writing. This step is optional: call it between the last `handle` and `advance`, and send the
-    /// messages immediately. `advance` returns everything that it does not.
+    /// Returns the Raft messages that are ready, so that they travel while entries are written and applied.
+    /// This step is optional: call it after the last `handle`, and send the messages immediately. `poll` and
+    /// `advance` return everything that it does not.
     pub fn outbox(&mut self, now: Millis) -> Vec<Effect> {
         self.now = self.now.max(now);
-        if self.stopped || self.rolled_back.is_some() || self.is_in_round() || !self.inbox.is_empty() {
+        if self.may_continue() {
+            self.take_deferred();
+        }
+        if !self.may_continue() {
             return Vec::new();
         }
+
         self.submit_to_raft();
-        if !self.node.has_ready() {
-            return Vec::new();
+        if self.node.has_ready() {
+            self.take_ready();
         }
-        let mut ready = self.node.ready();
-        let early = outbound::early(&mut ready, self.log.hard_state());
-        let written = if early.is_empty() { None } else { self.write_ahead(&mut ready) };
-        self.held = Some(StartedRound { ready, written });
-        let before = std::mem::take(&mut self.effects);
-        self.send(early);
-        std::mem::replace(&mut self.effects, before)
+
+        let other_effects = std::mem::take(&mut self.effects);
+        self.send_cleared();
+        std::mem::replace(&mut self.effects, other_effects)
     }
 
-    /// Syncs the round that `outbox` started, and returns the effects that need not wait for `advance`: a
-    /// follower's acknowledgements (before it applies entries) and a leader's responses (before it maintains
-    /// its log). This step is optional: call it between those two, and perform the effects immediately. It
-    /// fails like `advance`.
-    pub fn persist(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
+    /// Ends a round without waiting for the disk: applies the entries that are committed and durable, and
+    /// returns the effects. After an error the replica has stopped: exit the process without performing any
+    /// effects.
+    pub fn poll(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
         self.now = self.now.max(now);
-        if self.stopped || self.rolled_back.is_some() {
-            // `advance` reports the error. Nothing more is acknowledged.
-            return Ok(Vec::new());
-        }
-        let Some(StartedRound { ready, written }) = self.held.take() else { return Ok(Vec::new()) };
-        let done = self.persist_round(ready, written);
+        let done = self.begin_round().and_then(|()| {
+            self.compare_disk_with_quorum();
+            self.end_round()
+        });
+
         self.take_effects(done)
     }
 
-    /// Persists the results of all inputs with one write and one sync, applies the committed entries, and
-    /// returns the effects. After an error the replica has stopped: exit the process without performing any
-    /// effects.
+    /// For a driver that calls `advance`: syncs what `outbox` has queued, and returns the effects that need
+    /// not wait. These are a follower's acknowledgements (before it applies entries) and a leader's responses
+    /// (before it maintains its log). This step is optional: call it between those two, and perform the
+    /// effects immediately. It fails like `poll`.
+    pub fn persist(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
+        self.now = self.now.max(now);
+        if !self.may_continue() {
+            // `advance` reports an error. Nothing more is acknowledged.
+            return Ok(Vec::new());
+        }
+
+        let done = self.persist_queued();
+        self.take_effects(done)
+    }
+
+    /// Like `poll`, but runs the disk jobs on this thread, so that the results of all inputs are durable
+    /// when it returns.
     pub fn advance(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
         self.now = self.now.max(now);
-        if self.stopped {
-            return Err(Fatal::Stopped);
-        }
-        let done = self.rounds();
-        let batches = self.log.batches();
+        let done = self.blocking_round();
+
+        let batches = self.log.idle().map_or(self.batches, Log::batches);
         self.wrote = std::mem::replace(&mut self.batches, batches) != batches;
         self.take_effects(done)
     }
@@ -166,8 +179,9 @@ impl<D: Disk> Replica<D> {
         self.follower.timeout_factor = self.timeout_factor;
     }
 
-    fn is_in_round(&self) -> bool {
-        self.held.is_some() || self.committed.is_some()
+    /// False while the end of the round has to report an error or install a snapshot first.
+    fn may_continue(&self) -> bool {
+        !self.stopped && self.rolled_back.is_none() && self.node.snap().is_none()
     }
 
     fn take_effects(&mut self, done: Result<(), Fatal>) -> Result<Vec<Effect>, Fatal> {
@@ -195,9 +209,9 @@ impl<D: Disk> Replica<D> {
         match input {
             Input::Tick => self.tick(),
             Input::Message { from, bytes } => self.receive(from, &bytes),
-            Input::Propose { id, command } => self.take_proposal(id, command),
+            Input::Propose { id, command } => self.request(id, Request::Propose(command)),
             Input::Read { id } => self.reads.ask(id, self.now),
-            Input::ChangeMembers { id, changes } => self.take_change(id, &changes),
+            Input::ChangeMembers { id, changes } => self.request(id, Request::ChangeMembers(changes)),
             Input::Unreachable { peer } => self.node.report_unreachable(peer.0),
             Input::SnapshotSent { peer, ok } => self.report_snapshot(peer, ok),
             Input::TransferLeadership { to } => self.transfer_leadership(to),
@@ -209,7 +223,9 @@ impl<D: Disk> Replica<D> {
     }
 
     fn tick(&mut self) {
+        self.see_who_answers();
         self.tick_raft();
+        self.drop_appends_of_lost_leader();
         self.reads.tick(self.now, self.timeout_factor, &mut self.effects);
         for peer in self.housekeeping.overdue_snapshots(self.now) {
             if planted!(SnapshotNeverReported) {
@@ -231,12 +247,8 @@ impl<D: Disk> Replica<D> {
         self.look_for_a_feed();
     }
 
-    fn receive(&mut self, from: NodeId, bytes: &[u8]) {
-        let mut message = match wire::decode(&self.config.cluster, bytes) {
-            Ok(wire::Said::Raft(message)) => message,
-            Ok(wire::Said::Feed(stream, message)) => return self.take_feed(from, stream, message),
-            Err(error) => return self.refuse(from, &error.to_string()),
-        };
+    /// Validates a peer's message and passes it to Raft.
+    fn step(&mut self, from: NodeId, mut message: Message) {
         // Messages that a full disk cannot store are dropped. The leader treats them as lost and resends
         // them.
         let kind = MessageType::from_i32(message.msg_type);
@@ -251,7 +263,9 @@ impl<D: Disk> Replica<D> {
         }
         match gate::validate(&self.node, from, &message) {
             Verdict::Step => {}
-            Verdict::StepSnapshot(_) if !self.log.has_room(bytes.len() as u64) => {
+            Verdict::StepSnapshot(_)
+                if !self.log.blocking().has_room(prost::Message::encoded_len(&message) as u64) =>
+            {
                 return self.refuse(from, "not enough disk space for the snapshot");
             }
             Verdict::StepSnapshot(state) => self.incoming = Some(state),
@@ -260,6 +274,9 @@ impl<D: Disk> Replica<D> {
                 self.rolled_back = Some(promised);
                 return;
             }
+        }
+        if !self.admit_to_election(&message) {
+            return;
         }
         let term = message.term;
         match self.node.step(message) {
@@ -290,30 +307,51 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn rounds(&mut self) -> Result<(), Fatal> {
-        self.stop_if_rolled_back()?;
-        if let Some(StartedRound { ready, written }) = self.held.take() {
-            self.round(ready, written)?;
+    fn persist_queued(&mut self) -> Result<(), Fatal> {
+        while !self.is_disk_idle() && self.run_job()? {}
+        self.send_cleared();
+
+        if self.leads() {
+            self.run_raft()?;
+            self.report();
         }
-        if let Some(committed) = self.committed.take() {
-            self.apply_round(committed)?;
+        Ok(())
+    }
+
+    fn blocking_round(&mut self) -> Result<(), Fatal> {
+        self.begin_round()?;
+        while self.run_job()? {
+            self.run_raft()?;
         }
+        self.end_round()
+    }
+
+    fn begin_round(&mut self) -> Result<(), Fatal> {
+        if self.stopped {
+            return Err(Fatal::Stopped);
+        }
+
+        self.housekeeping.begin_round();
+        self.check_disk();
         self.tell_commit_if_late();
-        for input in std::mem::take(&mut self.inbox) {
-            self.take(input);
-        }
-        self.stop_if_rolled_back()?;
-        self.rounds_while_ready()?;
-        self.take_in_fed()?;
-        if self.install_fed()? {
-            self.rounds_while_ready()?;
-        }
-        if !self.started {
+        self.run_raft()?;
+
+        if !self.started && self.is_disk_idle() {
             self.started = true;
             self.campaign_if_sole_voter()?;
-            self.rounds_while_ready()?;
+            self.run_raft()?;
         }
-        self.keep_house()?;
+        Ok(())
+    }
+
+    fn end_round(&mut self) -> Result<(), Fatal> {
+        if self.is_disk_idle() {
+            self.take_in_fed()?;
+            self.install_fed()?;
+        }
+        self.run_raft()?;
+
+        self.housekeeping.log_ends_at(self.node.raft.raft_log.last_index());
         self.tell_who_lacks();
         self.feed();
         self.forget_entries();
@@ -328,14 +366,27 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn rounds_while_ready(&mut self) -> Result<(), Fatal> {
-        self.submit_to_raft();
-        while self.node.has_ready() {
-            let ready = self.node.ready();
-            self.round(ready, None)?;
+    /// Does everything that Raft can do until the next input arrives or the next disk job ends.
+    fn run_raft(&mut self) -> Result<(), Fatal> {
+        loop {
+            self.stop_if_rolled_back()?;
+            if self.node.snap().is_some() {
+                self.install_leaders_snapshot()?;
+            }
+
+            self.send_cleared();
+            self.apply_committed()?;
             self.submit_to_raft();
+            if self.node.has_ready() {
+                self.take_ready();
+                continue;
+            }
+
+            self.deferred.end_batch();
+            if !self.take_deferred() {
+                return Ok(());
+            }
         }
-        Ok(())
     }
 
     /// A sole voter campaigns immediately. This is checked after the known committed entries are applied, so
@@ -348,7 +399,7 @@ impl<D: Disk> Replica<D> {
         self.node.campaign().map_err(|error| Fatal::Consensus(error.to_string()))
     }
 
-    /// Submits what Raft accepts only between rounds: proposals, reads, and leaving a joint configuration.
+    /// Submits what has been collected for Raft: proposals, reads, and leaving a joint configuration.
     fn submit_to_raft(&mut self) {
         self.step_down_if_removed();
         self.flush_proposals();
@@ -358,94 +409,6 @@ impl<D: Disk> Replica<D> {
             self.ask_for_index(context);
         }
         self.set_election_timeout();
-    }
-
-    /// Starts the disk write while the early messages are sent. A leader's snapshot is excluded, because it
-    /// must be checked first.
-    fn write_ahead(&mut self, ready: &mut Ready) -> Written {
-        if !ready.snapshot().is_empty() {
-            return None;
-        }
-        let unsynced = Unsynced::take(ready, self.node.raft.hard_state(), None);
-        Some(self.log.write_ahead(unsynced))
-    }
-
-    /// The part of a round that other nodes and clients wait for.
-    fn persist_round(&mut self, ready: Ready, written: Written) -> Result<(), Fatal> {
-        let committed = self.make_durable(ready, written)?;
-        if self.leads() {
-            self.apply_round(committed)?;
-            self.report();
-        } else {
-            self.committed = Some(committed);
-        }
-        Ok(())
-    }
-
-    /// Processes one `Ready` as raft-rs requires. Its data may already be written.
-    fn round(&mut self, ready: Ready, written: Written) -> Result<(), Fatal> {
-        let committed = self.make_durable(ready, written)?;
-        self.apply_round(committed)
-    }
-
-    /// Syncs the round's data and returns the newly committed entries.
-    fn make_durable(&mut self, mut ready: Ready, written: Written) -> Result<Vec<Entry>, Fatal> {
-        let early = outbound::early(&mut ready, self.log.hard_state());
-        self.send(early);
-        for (context, index) in self.reads.answered(ready.take_read_states()) {
-            self.tell_index(context, index);
-        }
-        let mut durable = match written.transpose()? {
-            Some(written) => self.log.sync(written)?.open(),
-            None => {
-                let install = self.snapshot_of(&ready)?;
-                let unsynced = Unsynced::take(&mut ready, self.node.raft.hard_state(), install);
-                self.log.persist(unsynced)?.open()
-            }
-        };
-        if let Some(state) = durable.install.take() {
-            let members = std::mem::replace(&mut self.state, *state).members;
-            if planted!(SnapshotKeepsMembers) {
-                self.state.members = members;
-            }
-            self.node.mut_store().restart(self.state.clone());
-            self.marks = Marks::default();
-            self.marks.applied(self.state.applied_index, self.state.hash);
-            self.compare_with_feeder();
-        }
-        self.node.mut_store().append(std::mem::take(&mut durable.entries));
-        let messages = std::mem::take(&mut durable.messages);
-        self.send(messages);
-        let mut committed = ready.take_committed_entries();
-        let mut light = self.node.advance_append(ready);
-        let messages = outbound::after_sync(&mut light, &durable);
-        self.send(messages);
-        committed.extend(light.take_committed_entries());
-        Ok(committed)
-    }
-
-    fn apply_round(&mut self, committed: Vec<Entry>) -> Result<(), Fatal> {
-        self.apply_all(&committed)?;
-        self.node.advance_apply();
-        self.set_election_timeout();
-        Ok(())
-    }
-
-    fn snapshot_of(&mut self, ready: &Ready) -> Result<Option<Box<State>>, Fatal> {
-        if ready.snapshot().is_empty() {
-            return Ok(None);
-        }
-        let index = ready.snapshot().get_metadata().index;
-        let state = match self.incoming.take() {
-            Some(state) if state.applied_index == index => state,
-            _ => snapshot::decode(&ready.snapshot().data)
-                .map(Box::new)
-                .map_err(|error| Fatal::Consensus(error.to_string()))?,
-        };
-        match self.config.supported {
-            supported if supported.holds(state.version) => Ok(Some(state)),
-            supported => Err(Fatal::ClusterVersion { cluster: state.version, supported }),
-        }
     }
 
     fn send(&mut self, messages: Vec<Cleared>) {
@@ -469,7 +432,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn report(&mut self) {
-        let current = (self.node.raft.term, self.role(), self.leader());
+        let current = (self.log.hard_state().term, self.role(), self.leader());
         if current != self.reported {
             self.reported = current;
             self.reads.leader_changed();
@@ -496,8 +459,8 @@ impl<D: Disk> Replica<D> {
 
     fn role(&self) -> Role {
         match self.node.raft.state {
-            StateRole::Leader => Role::Leader,
-            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
+            StateRole::Leader if self.is_ballot_durable() => Role::Leader,
+            StateRole::Leader | StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
             StateRole::Follower => Role::Follower,
         }
     }
@@ -505,15 +468,6 @@ impl<D: Disk> Replica<D> {
     fn leader(&self) -> Option<NodeId> {
         Some(NodeId(self.node.raft.leader_id)).filter(|leader| leader.0 != raft::INVALID_ID)
     }
-}
-
-/// The round's pending write, if it has already started.
-type Written = Option<Result<PendingWrite, LogError>>;
-
-/// A round in progress, whose `Ready` has been taken from Raft.
-struct StartedRound {
-    ready: Ready,
-    written: Written,
 }
 
 /// Mixes the bits of a number (the splitmix64 finalizer).

@@ -1,5 +1,5 @@
 //! The storage that Raft reads: the in-memory log tail, the hard state, and snapshots built on demand from
-//! the applied state. It holds only what `Log::persist` has made durable, and does no I/O.
+//! the applied state. It does no I/O, and its last entries may not be durable yet.
 //!
 //! A snapshot is withheld if it does not list its recipient as a member, because Raft would ignore it. It is
 //! also withheld if building it would block the replica for long; the recipient then gets it in chunks
@@ -51,8 +51,8 @@ impl Memory {
         std::mem::take(self.lacking.get_mut())
     }
 
-    /// Adds durable entries, replacing those from their first index on.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>) {
+    /// Adds entries, replacing those from their first index on.
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         // Entries are stored by position, so there must be no gap. Compacted entries were applied and cannot
         // be replaced.
@@ -155,7 +155,7 @@ impl Memory {
         self.entries(low, high + 1, Some(bytes), GetEntriesContext::empty(false)).ok()
     }
 
-    /// The last index that is durable here, committed or not.
+    /// The last index in the log, committed or not.
     pub(crate) fn last_index_held(&self) -> u64 {
         self.last()
     }
@@ -267,7 +267,7 @@ mod tests {
         memory.compact(21, MIB, needed);
         assert_eq!(memory.base(), 1, "all that it lacks is there");
         let count = limits::LOG_KEPT_BYTES / MIB + 10;
-        memory.append((22..count + 2).map(|index| entry(index, MIB)).collect());
+        memory.append(&(22..count + 2).map(|index| entry(index, MIB)).collect::<Vec<_>>());
         memory.compact(count + 1, MIB, needed);
         assert!(memory.base() > 1, "it lacks more than is kept for it");
         assert!(memory.entries.bytes() <= limits::LOG_KEPT_BYTES);
@@ -303,9 +303,9 @@ mod tests {
     #[test]
     fn entries_take_the_places_of_those_that_they_replace() {
         let mut memory = memory(10, 9);
-        memory.append(vec![Entry { term: 2, ..entry(8, 1) }]);
+        memory.append(&[Entry { term: 2, ..entry(8, 1) }]);
         assert_eq!((memory.last(), memory.term_of(8), memory.term_of(7)), (8, Some(2), Some(1)));
-        memory.append(vec![entry(9, 1)]);
+        memory.append(&[entry(9, 1)]);
         assert_eq!(memory.last(), 9);
     }
 
@@ -314,12 +314,12 @@ mod tests {
     fn what_was_forgotten_is_not_replaced() {
         let mut memory = memory(10, 9);
         memory.compact(5, 0, None);
-        memory.append(vec![entry(5, 9)]);
+        memory.append(&[entry(5, 9)]);
     }
 
     #[test]
     #[should_panic(expected = "entry 13 is outside the allowed range 2..=12")]
     fn no_place_is_left_out() {
-        memory(10, 9).append(vec![entry(13, 9)]);
+        memory(10, 9).append(&[entry(13, 9)]);
     }
 }

@@ -28,7 +28,7 @@ pub const HISTORY_SAMPLE_MS: u64 = 30_000;
 pub const REPLACE_VOTER_MS: u64 = 3_000;
 /// A voter that is alive but acknowledges nothing for this long is replaced.
 pub const MUTE_VOTER_MS: u64 = 15_000;
-/// A node has caught up if it has all entries that the leader had this long ago.
+/// A node has caught up if it has all entries that were committed this long ago.
 pub const CAUGHT_UP_MS: u64 = 200;
 
 /// How often a leader checks for expired keys.
@@ -41,6 +41,14 @@ pub const SLOW_SYNC_MS: u64 = 150;
 pub const SLOW_SYNCS: u32 = 8;
 /// A leader transfers leadership after a single sync that takes this long.
 pub const STALLED_SYNC_MS: u64 = 1_000;
+/// A leader's disk counts as slow only if the other voters commit an entry this many times faster.
+pub const SLOWER_THAN_QUORUM: u64 = 4;
+/// A leader's disk has stalled if it is this far behind the other voters, however slow they are.
+pub const BEHIND_QUORUM_MS: u64 = 10_000;
+/// The longest sync of a vote that an election waits for.
+pub const VOTE_SYNC_MS: u64 = 5_000;
+/// The longest pause in writes that a slow disk waits for before it stores the commit index alone.
+pub const COMMIT_DELAY_MS: u64 = 10_000;
 /// After transferring leadership because of its disk, a re-elected leader waits this long before it does so again.
 pub const HAND_OVER_REST_MS: u64 = 30_000;
 /// Entries are kept for a voter or learner that responded within this time, because it may be lagging or restarting.

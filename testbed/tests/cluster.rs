@@ -187,6 +187,8 @@ mod service_accounts;
 mod services;
 #[path = "cluster/shared.rs"]
 mod shared;
+#[path = "cluster/slow_disks.rs"]
+mod slow_disks;
 #[path = "cluster/stacks.rs"]
 mod stacks;
 #[path = "cluster/stateful_and_daemon_sets.rs"]

@@ -3,8 +3,8 @@
 //!
 //! Each endpoint stays on one thread, because passing packets between threads costs wake-ups, idle CPU and
 //! write latency. Both have raised priority, so the API server and the controllers cannot delay heartbeats or
-//! probe responses. Nothing on the mesh thread may block or compute for long. The replica thread blocks on
-//! the disk, so gossip and probes do not run there (docs/decisions/0217).
+//! probe responses. Nothing on the mesh thread may block or compute for long. The replica thread blocks while
+//! it installs a snapshot, so gossip and probes do not run there (docs/decisions/0217).
 
 use std::io;
 use std::sync::Arc;

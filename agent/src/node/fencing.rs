@@ -4,7 +4,9 @@
 //! `control::fencing` decides which pods are fenced and for how long.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::typed::Pod;
 use control::fencing::{self, Leases, Record, RecordUpdate};
@@ -13,6 +15,7 @@ use raft_store::{NodeId, View};
 use runtime::Runtime;
 use runtime::ids::PodUid;
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::clock;
@@ -46,7 +49,7 @@ pub struct FencingState {
 pub async fn disarm(fencing: &Fencing) {
     fencing.is_stopping.send_replace(true);
     let mut state = fencing.state.subscribe();
-    if tokio::time::timeout(timing::DISARM, state.wait_for(|state| state.is_disarmed)).await.is_err() {
+    if timeout(timing::DISARM, state.wait_for(|state| state.is_disarmed)).await.is_err() {
         warn!(
             "could not disarm fencing: fenced pods will be frozen until the agent is back and reaches a quorum"
         );
@@ -75,12 +78,22 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
             driver.renew(can_guard).await;
         }
         driver.announce(is_stopping);
+
+        // A slow renewal has used up the interval before the next one.
+        let has_leases = !driver.leases.deadlines().is_empty();
+        let wake_at =
+            if has_leases { due } else { clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64 };
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = stopping.changed() => {}
-            () = tokio::time::sleep(timing::LEASE_RENEWAL) => {}
+            () = sleep_until(wake_at) => {}
         }
     }
+}
+
+/// `time` is in milliseconds of the clock.
+async fn sleep_until(time: u64) {
+    tokio::time::sleep(Duration::from_millis(time.saturating_sub(clock::millis()))).await;
 }
 
 struct Driver {
@@ -94,18 +107,36 @@ struct Driver {
 }
 
 impl Driver {
+    /// The node's own read can also change its record, but needs the leader and the local disk. While that
+    /// read is pending, other nodes keep the existing leases alive.
     async fn renew(&mut self, can_guard: bool) {
         let began = clock::millis();
-        match tokio::time::timeout(timing::LEASE_READ, self.cluster.store.linearizable()).await {
-            Ok(Some(view)) => self.renew_from(began, &view, can_guard).await,
-            _ => {
-                let began = clock::millis();
-                if let Some(record) = self.relay().await {
-                    self.leases.renew_relayed(began, &record);
-                }
-                // Also without a renewal: a guard that was killed is started again.
-                let _ = self.guard().await;
+        let store = self.cluster.store.clone();
+        let mut own_read = pin!(timeout(timing::LEASE_OWN_READ, store.linearizable()));
+        let mut relay_due = began + timing::LEASE_RELAY_DELAY.as_millis() as u64;
+
+        let view = loop {
+            let relayed_read = async {
+                sleep_until(relay_due).await;
+                let relay_began = clock::millis();
+                (relay_began, self.relay().await)
+            };
+            let (relay_began, record) = tokio::select! {
+                biased;
+                view = &mut own_read => break view,
+                relayed = relayed_read => relayed,
+            };
+
+            if let Some(record) = record {
+                self.leases.renew_relayed(relay_began, &record);
             }
+            // Also without a renewal: a guard that was killed is started again.
+            let _ = self.guard().await;
+            relay_due = relay_began + timing::LEASE_RENEWAL.as_millis() as u64;
+        };
+
+        if let Ok(Some(view)) = view {
+            self.renew_from(began, &view, can_guard).await;
         }
     }
 
@@ -122,12 +153,15 @@ impl Driver {
         self.guard_error = error;
         if let Some(RecordUpdate { key, revision, node }) = update {
             let write = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, node.to_vec());
-            // Whatever the outcome, the next read shows it.
-            let _ = self.cluster.store.transact(write.build(), None).await;
+            let store = self.cluster.store.clone();
+            let written = clock::spawn(async move { store.transact(write.build(), None).await });
+
+            // A slow write must not delay the next renewal. Whatever its outcome, a later read shows it.
+            let _ = timeout(timing::LEASE_RENEWAL, written).await;
         }
     }
 
-    /// Asks other members to do the read, for a node that has lost its link to the leader.
+    /// Asks other members to do the read, for a node that has lost its link to the leader, or whose disk is behind.
     async fn relay(&mut self) -> Option<Record> {
         let cluster = &self.cluster;
         let mut members: Vec<NodeId> = cluster.roster.all().iter().map(|member| member.node_id()).collect();

@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
 use quinn::{RecvStream, SendStream};
 use raft_store::{Command, NodeId, Outcome};
@@ -13,10 +12,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::retry::Attempt;
-use crate::clock::{self, spawn};
+use crate::clock::spawn;
 use crate::mesh::wire::{self, Forwarded, Request, Settled};
 use crate::mesh::{Class, Mesh};
-use crate::timing;
 
 /// The maximum number of commands in one write.
 const BURST: usize = 256;
@@ -40,15 +38,12 @@ impl Forward {
         Forward { mesh, workers: Handle::current(), stream: Mutex::default() }
     }
 
-    /// Proposes at the leader, and waits for the outcome at most until the deadline (in milliseconds of the clock).
-    pub async fn propose(&self, leader: Leader, command: &Command, deadline: u64) -> Attempt {
-        let left = Duration::from_millis(deadline.saturating_sub(clock::millis()));
+    /// Proposes at the leader, and waits for the outcome or the end of the stream.
+    pub async fn propose(&self, leader: Leader, command: &Command) -> Attempt {
         let (reply, attempt) = oneshot::channel();
         self.enqueue(leader, (wire::encode(command), reply));
-        match tokio::time::timeout(timing::MESH_REQUEST.get().min(left), attempt).await {
-            Ok(Ok(attempt)) => attempt,
-            _ => Attempt::NoAnswer,
-        }
+
+        attempt.await.unwrap_or(Attempt::NoAnswer)
     }
 
     fn enqueue(&self, leader: Leader, queued: Queued) {

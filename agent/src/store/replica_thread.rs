@@ -1,15 +1,15 @@
-//! The replica's driver: batches the pending inputs, runs the replica, persists the result and carries out
-//! its effects.
+//! The replica's driver: batches the pending inputs, runs the replica and carries out its effects.
 //!
-//! It runs on the thread that sends and receives Raft messages, which blocks on the disk. Each batch is one
-//! write and one sync. A fatal error exits the process, so that nothing is served after it.
+//! It runs on the thread that sends and receives Raft messages, and leaves the disk to `disk_thread`. A fatal
+//! error exits the process, so that nothing is served after it.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use raft_store::{
-    Command, Config, Effect, Epoch, Fatal, FileDisk, Input, Millis, NodeId, OpenError, Outcome, ProposalId,
+    Config, DiskJob, Effect, Epoch, Fatal, FileDisk, Input, Millis, NodeId, OpenError, Outcome, ProposalId,
     ReadId, Replica, Revision, Role, View,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -20,14 +20,12 @@ use super::driver_backlog::DriverBacklog;
 use super::serving::{self, Progress, Serving};
 use super::subscriptions::{Dispatcher, Subscriptions};
 use super::ticks::Ticks;
-use super::{OnUntrusted, RaftSender, ReplicaRequest, STREAM_KEYS};
+use super::{OnUntrusted, RaftSender, ReplicaRequest, STREAM_KEYS, disk_thread};
 use crate::clock;
 use crate::mesh::{Mesh, Timers};
 
-/// A batch takes no more requests once it has this many bytes.
-const BATCH_BYTES: usize = 2 << 20;
-/// The fixed cost of a request, which limits a batch to 2,048 of them.
-const REQUEST_BYTES: usize = 1 << 10;
+/// The most requests in one round, so that a flood of them cannot delay heartbeats.
+const ROUND_REQUESTS: usize = 2_048;
 
 /// The leader, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -109,6 +107,8 @@ pub fn start(
     let replica = open_replica(directory, config, open_mode)?;
     let checked_revision = replica.view().revision();
     let (requests, receiver) = unbounded_channel();
+    let disk_jobs = disk_thread::start(requests.downgrade())
+        .map_err(|error| StoreError::Disk(format!("cannot start the store's disk thread: {error}")))?;
     let (view_sender, views) = watch::channel(replica.view());
     let (object_sender, objects) = watch::channel(replica.view());
     let (serving_sender, serving) = watch::channel(Serving::No);
@@ -118,6 +118,7 @@ pub fn start(
     let subscriptions = dispatcher.subscriptions(views.clone());
     let thread = Thread {
         replica,
+        disk_jobs,
         views: view_sender,
         objects: object_sender,
         dispatcher,
@@ -130,7 +131,6 @@ pub fn start(
         proposals: HashMap::new(),
         reads: HashMap::new(),
         next: 1,
-        batch_bytes: 0,
         ticks: Ticks::new(clock::millis()),
         received_message: false,
         is_leader: false,
@@ -172,6 +172,7 @@ fn open_replica(
 
 struct Thread {
     replica: Replica<FileDisk>,
+    disk_jobs: Sender<DiskJob<FileDisk>>,
     views: watch::Sender<View>,
     objects: watch::Sender<View>,
     dispatcher: Dispatcher,
@@ -186,8 +187,6 @@ struct Thread {
     proposals: HashMap<u64, (u64, oneshot::Sender<Outcome>)>,
     reads: HashMap<u64, oneshot::Sender<Result<(), String>>>,
     next: u64,
-    /// The approximate size of the next batch, in bytes.
-    batch_bytes: usize,
     ticks: Ticks,
     /// Whether this round's batch contains a message from a member.
     received_message: bool,
@@ -196,15 +195,6 @@ struct Thread {
     checked_revision: Revision,
     /// The changes that the drivers have not been woken for.
     driver_backlog: DriverBacklog,
-}
-
-/// The bytes that a request may add to the log.
-fn weight(request: &ReplicaRequest) -> usize {
-    match request {
-        ReplicaRequest::Input(Input::Message { bytes, .. }) => bytes.len(),
-        ReplicaRequest::Propose(Command::Transact { transaction, .. }, ..) => transaction.weight(),
-        _ => 0,
-    }
 }
 
 /// Lets this thread's connections deliver what has arrived: one yield reads it, and the next passes it here.
@@ -247,21 +237,19 @@ impl Thread {
                     None => self.poll_connections(&requests).await,
                 }
             }
-            // Other pending requests join the batch, as long as it would fit in the reserve for a full disk.
-            while self.batch_bytes < BATCH_BYTES {
+            for _ in 1..ROUND_REQUESTS {
                 match requests.try_recv() {
                     Ok(ReplicaRequest::Stop) => return,
                     Ok(request) => self.handle_request(request),
                     Err(_) => break,
                 }
             }
-            self.batch_bytes = 0;
             let now = clock::millis();
             let received_message = std::mem::take(&mut self.received_message);
             let passed = self.ticks.after(now, received_message, self.is_leader);
             self.tick(now, passed);
             self.round().await;
-            // Send outgoing messages and read incoming ones before blocking on the disk again.
+            // Send outgoing messages and read incoming ones before the next round.
             if !requests.is_empty() {
                 tokio::task::yield_now().await;
             }
@@ -295,29 +283,35 @@ impl Thread {
     }
 
     async fn round(&mut self) {
-        let started = clock::millis();
-        // A leader's appends travel while its own disk writes, so this thread's connections send them before it blocks.
-        let early = self.replica.outbox(Millis(started));
-        if !early.is_empty() {
-            early.into_iter().for_each(|effect| self.perform(effect));
+        // Peers and the disk start their work before this thread applies entries.
+        let messages = self.replica.outbox(Millis(clock::millis()));
+        self.start_disk_job();
+        if !messages.is_empty() {
+            for message in messages {
+                self.perform(message);
+            }
             tokio::task::yield_now().await;
         }
-        // Then send what peers are waiting for, before the remaining work.
-        let persisted =
-            self.replica.persist(Millis(clock::millis())).unwrap_or_else(|fatal| self.fail(&fatal));
-        if !persisted.is_empty() {
-            persisted.into_iter().for_each(|effect| self.perform(effect));
-            tokio::task::yield_now().await;
+
+        let effects = self.replica.poll(Millis(clock::millis())).unwrap_or_else(|fatal| self.fail(&fatal));
+        self.start_disk_job();
+        for effect in effects {
+            self.perform(effect);
         }
-        let advanced = self.replica.advance(Millis(clock::millis()));
+
         let ended = clock::millis();
-        self.replica.handle(Millis(ended), Input::Synced { took_ms: ended.saturating_sub(started) });
-        let effects = advanced.unwrap_or_else(|fatal| self.fail(&fatal));
-        effects.into_iter().for_each(|effect| self.perform(effect));
         let full = self.replica.is_disk_full();
         self.disk_full.send_if_modified(|now| std::mem::replace(now, full) != full);
         self.update_serving(ended);
         self.notify_overdue_drivers(ended);
+    }
+
+    fn start_disk_job(&mut self) {
+        if let Some(job) = self.replica.take_job()
+            && self.disk_jobs.send(job).is_err()
+        {
+            self.fail(&Fatal::Stopped);
+        }
     }
 
     fn update_serving(&self, now: u64) {
@@ -343,7 +337,6 @@ impl Thread {
 
     fn handle_request(&mut self, request: ReplicaRequest) {
         let now = Millis(clock::millis());
-        self.batch_bytes += REQUEST_BYTES + weight(&request);
         let id = self.next;
         self.next += 1;
         match request {
@@ -365,6 +358,14 @@ impl Thread {
             }
             ReplicaRequest::Status(reply) => {
                 let _ = reply.send(self.replica.status());
+            }
+            ReplicaRequest::IsLoadingSnapshot(reply) => {
+                let _ = reply.send(self.replica.is_loading_snapshot());
+            }
+            ReplicaRequest::JobFinished(finished) => {
+                if let Err(fatal) = self.replica.finish_job(now, finished) {
+                    self.fail(&fatal);
+                }
             }
             ReplicaRequest::Stop => {}
         }

@@ -12,7 +12,8 @@ async fn sessions_of_removed_members_are_closed() {
     let store = &alone.store;
     let (own, gone) = (store.0.me, NodeId(!store.0.me.0));
     let lanes = SessionPool::new(gone);
-    let theirs = lanes.first_session(async |id| store.open_session(id, u64::MAX).await).await.unwrap();
+    let theirs =
+        lanes.first_session(async |id| store.open_session(id, Deadline::from_now()).await).await.unwrap();
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[own, gone]).await, 0, "it is a member");
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[]).await, 0, "the members are not known");
     assert!(store.view().has_session(theirs));

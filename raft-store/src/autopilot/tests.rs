@@ -45,7 +45,6 @@ impl Bed {
             refused_messages: 0,
             peers: (2..=voters).map(peer).collect(),
             fed_by: None,
-            is_loading_snapshot: false,
             feeds: 0,
             diverged: None,
         };
@@ -175,16 +174,16 @@ fn newcomers_learn_first_and_become_voters_together() {
 #[test]
 fn who_lags_does_not_vote_however_fast_the_log_grows() {
     let mut bed = Bed::of(3, 1).learn(&[2, 3]);
-    bed.status.last_index = 100_000;
+    bed.status.commit = 100_000;
     for _ in 0..20 {
-        bed.status.last_index += 5_000;
-        bed.peer(2).matched = bed.status.last_index - 100;
-        bed.peer(3).matched = bed.status.last_index - 20_000;
+        bed.status.commit += 5_000;
+        bed.peer(2).matched = bed.status.commit - 100;
+        bed.peer(3).matched = bed.status.commit - 20_000;
         assert_eq!(bed.look(), Next::Nothing);
         bed.now += 250;
     }
-    bed.peer(3).matched = bed.status.last_index - 100;
-    bed.status.last_index += 5_000;
+    bed.peer(3).matched = bed.status.commit - 100;
+    bed.status.commit += 5_000;
     bed.peer(2).matched += 5_000;
     bed.peer(3).matched += 5_000;
     assert_eq!(bed.within(250), Next::Change(vec![add(2), add(3)]), "behind by a moment is caught up");

@@ -1,5 +1,5 @@
 //! Writes a snapshot received from a feed to a temporary file, then syncs and verifies it. A full disk
-//! cancels the transfer cleanly. `Log::persist` puts the file in place when it starts the new log.
+//! cancels the transfer cleanly. `Log::install` puts the file in place when it starts the new log.
 
 use super::snapfile::{self, Aside};
 use super::{Log, LogError};

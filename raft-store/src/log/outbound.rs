@@ -1,14 +1,8 @@
-//! Enforces "sync before send" with types. Only a `Cleared` message can be sent, and there are two ways to
-//! get one:
-//!
-//! - `early` returns the messages that Raft allows before the sync, provided that the term and vote are
-//!   already durable.
-//! - `Unsynced` holds the messages that depend on the sync, and only `Log::sync` releases them.
+//! Enforces "sync before send" with types. Only a `Cleared` message can be sent, and only [`Outbound`] clears
+//! one, once everything that the message claims is on disk.
 
+use raft::Ready;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
-use raft::{LightReady, Ready};
-
-use crate::state::State;
 
 /// A message that may be sent.
 #[derive(Debug)]
@@ -69,80 +63,76 @@ fn part_after(before: &Message, last: &Entry) -> Message {
     }
 }
 
-/// The data that one `Ready` must persist, and the messages that wait for the sync.
-pub(crate) struct Unsynced {
-    hard_state: HardState,
-    promises: Promises,
+/// What would survive a power loss now.
+pub(crate) struct Durable<'a> {
+    pub(crate) hard_state: &'a HardState,
+    /// The log is on disk up to this entry.
+    pub(crate) index: u64,
 }
 
-/// The data that has been synced, and the messages that acknowledge it.
-pub(crate) struct Promises {
-    pub(super) entries: Vec<Entry>,
-    pub(super) install: Option<Box<State>>,
-    messages: Vec<Message>,
+/// What must be on disk before a message is sent.
+#[derive(PartialEq)]
+enum Claim {
+    Nothing,
+    Term,
+    /// The term, and the vote for the message's recipient.
+    Vote,
+    /// The entries up to the message's index.
+    Entries,
+    TermAndEntries,
 }
 
-/// The contents of a `Promises`.
-pub(crate) struct Durable {
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) install: Option<Box<State>>,
-    pub(crate) messages: Vec<Cleared>,
-}
+impl Claim {
+    fn of(message: &Message) -> Claim {
+        use MessageType::*;
 
-/// Takes the messages that may be sent immediately from a `Ready`: a leader's messages, unless this `Ready`
-/// also changes the term or vote. A sole voter wins in the same step in which it campaigns. raft-rs then
-/// offers appends for learners before the new term is durable, and after a crash that term could be reused
-/// for different entries.
-pub(crate) fn early(ready: &mut Ready, durable: &HardState) -> Vec<Cleared> {
-    let term_is_durable = ready.hs().is_none_or(|hs| hs.term == durable.term && hs.vote == durable.vote);
-    let says = |kind: MessageType| ready.persisted_messages().iter().any(|m| m.msg_type == kind as i32);
-    let vote_early = planted!(VoteBeforeSync) && says(MessageType::MsgRequestVoteResponse);
-    let ack_early = planted!(AppendAckBeforeSync) && says(MessageType::MsgAppendResponse);
-    if vote_early || ack_early {
-        let mut all = ready.take_messages();
-        all.extend(ready.take_persisted_messages());
-        return all.into_iter().map(Cleared).collect();
-    }
-    match term_is_durable {
-        true => ready.take_messages().into_iter().map(Cleared).collect(),
-        false => Vec::new(),
-    }
-}
-
-/// Takes the messages that Raft produced once a `Ready` was durable. Only a leader has any. The `Durable`
-/// argument proves that the `Ready` was persisted.
-pub(crate) fn after_sync(light: &mut LightReady, _proof: &Durable) -> Vec<Cleared> {
-    light.take_messages().into_iter().map(Cleared).collect()
-}
-
-impl Promises {
-    /// Unwraps the result of `Log::sync`.
-    pub(crate) fn open(self) -> Durable {
-        let messages = self.messages.into_iter().map(Cleared).collect();
-        Durable { entries: self.entries, install: self.install, messages }
-    }
-}
-
-impl Unsynced {
-    /// Takes everything that must be persisted from a `Ready`: its entries, the current hard state, a
-    /// snapshot's decoded state, and all remaining messages.
-    pub(crate) fn take(ready: &mut Ready, hard_state: HardState, install: Option<Box<State>>) -> Unsynced {
-        let (mut messages, persisted) = (ready.take_messages(), ready.take_persisted_messages());
-        match messages.is_empty() {
-            true => messages = persisted,
-            false => messages.extend(persisted),
+        match MessageType::from_i32(message.msg_type) {
+            _ if message.reject => Claim::Nothing,
+            Some(MsgHeartbeatResponse | MsgReadIndex | MsgRequestPreVote | MsgRequestPreVoteResponse) => {
+                Claim::Nothing
+            }
+            // The candidate and the voters sync their votes at the same time. It counts none before its own is durable.
+            Some(MsgRequestVote) => Claim::Entries,
+            Some(MsgRequestVoteResponse) if planted!(VoteBeforeSync) => Claim::Nothing,
+            Some(MsgRequestVoteResponse) => Claim::Vote,
+            Some(MsgAppendResponse) if planted!(AppendAckBeforeSync) => Claim::Nothing,
+            Some(MsgAppendResponse) => Claim::TermAndEntries,
+            // A leader's entries travel while its own disk writes them. But a sole voter wins in the step in
+            // which it campaigns, and after a crash it could reuse that term for different entries.
+            _ => Claim::Term,
         }
-        Unsynced { hard_state, promises: Promises { entries: ready.take_entries(), install, messages } }
+    }
+}
+
+impl Durable<'_> {
+    fn covers(&self, message: &Message) -> bool {
+        let has_term = message.term == self.hard_state.term;
+        let has_entries = message.index <= self.index;
+
+        match Claim::of(message) {
+            Claim::Nothing => true,
+            Claim::Term => has_term,
+            Claim::Vote => has_term && message.to == self.hard_state.vote,
+            Claim::Entries => has_entries,
+            Claim::TermAndEntries => has_term && has_entries,
+        }
+    }
+}
+
+/// The messages that Raft has produced and that have not been sent yet.
+#[derive(Default)]
+pub(crate) struct Outbound(Vec<Message>);
+
+impl Outbound {
+    pub(crate) fn take_from(&mut self, ready: &mut Ready) {
+        self.0.extend(ready.take_messages());
+        self.0.extend(ready.take_persisted_messages());
     }
 
-    /// A snapshot received from a feed, with the resulting hard state.
-    pub(crate) fn installing(hard_state: HardState, state: State) -> Unsynced {
-        let promises = Promises { entries: Vec::new(), install: Some(Box::new(state)), messages: Vec::new() };
-        Unsynced { hard_state, promises }
-    }
-
-    /// Only for `Log::prepare_write`.
-    pub(super) fn into_parts(self) -> (HardState, Promises) {
-        (self.hard_state, self.promises)
+    /// Removes and returns the messages that may be sent. Claims from before the current `term` are dropped,
+    /// because their entries may have been replaced without ever reaching the disk.
+    pub(crate) fn release(&mut self, term: u64, durable: &Durable<'_>) -> Vec<Cleared> {
+        self.0.retain(|message| message.term == term || Claim::of(message) == Claim::Nothing);
+        self.0.extract_if(.., |message| durable.covers(message)).map(Cleared).collect()
     }
 }

@@ -14,21 +14,30 @@ use crate::ids::Epoch;
 use crate::members::Members;
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn apply_all(&mut self, committed: &[Entry]) -> Result<(), Fatal> {
-        if committed.is_empty() {
+    /// Applies the committed entries, as far as they may be.
+    pub(super) fn apply_committed(&mut self) -> Result<(), Fatal> {
+        let blocked = self.unapplied.iter().position(|entry| self.awaits_stored_commit(entry));
+        let count = blocked.unwrap_or(self.unapplied.len());
+        if count == 0 {
             return Ok(());
         }
-        // raft-rs computes quorums from the *applied* membership, so a power loss must not revert a replica
-        // to an older one.
-        let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;
-        if let Some(change) = committed.iter().rev().find(is_change) {
-            self.log.persist_commit(change.index)?;
-        }
+
+        let rest = self.unapplied.split_off(count);
+        let entries = std::mem::replace(&mut self.unapplied, rest);
+
         // Drop our own view first, so that the state is copied on write only if another view still shares it.
         self.node.mut_store().let_state_go();
-        let applied = committed.iter().try_for_each(|entry| self.apply_one(entry));
+        let applied = entries.iter().try_for_each(|entry| self.apply_one(entry));
         self.share_state();
+
+        self.node.advance_apply_to(self.state.applied_index);
         applied
+    }
+
+    /// Whether the entry is a membership change that the commit index on disk does not cover. raft-rs computes
+    /// quorums from the *applied* membership, so a power loss must not revert a replica to an older one.
+    pub(super) fn awaits_stored_commit(&self, entry: &Entry) -> bool {
+        entry.entry_type != EntryType::EntryNormal as i32 && entry.index > self.log.hard_state().commit
     }
 
     fn share_state(&mut self) {
@@ -78,6 +87,10 @@ impl<D: Disk> Replica<D> {
         }
         let begins = matches!(command, Command::Epoch { term: begun } if begun == self.node.raft.term);
         let outcome = self.state.apply(index, term, command, &entry.data);
+        if begins {
+            // A new leader drops read requests until it has committed an entry.
+            self.reads.leader_changed();
+        }
         if begins && self.is_established() {
             self.effects.push(Effect::EpochBegan { epoch: Epoch(term) });
         }

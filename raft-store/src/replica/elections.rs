@@ -1,14 +1,17 @@
 //! Election timeouts. To avoid split votes, the timeout range is divided into one slot per voter, excluding
 //! the lost leader, in ID order starting after that leader. Each voter picks a random time within its slot.
 //! The time depends only on the seed, term and attempt, so runs are reproducible.
+//!
+//! A sync can take longer than the timeout, so an election is not restarted while its votes are being synced.
 
 use std::sync::Arc;
 
 use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 
 use super::{Replica, mix};
 use crate::disk::Disk;
-use crate::ids::NodeId;
+use crate::ids::{Millis, NodeId};
 use crate::members::Members;
 use crate::timing;
 
@@ -20,6 +23,8 @@ pub(super) struct Elections {
     leader: Option<NodeId>,
     set: Option<Set>,
     ticks: u64,
+    /// Until then, the election timer does not run unless a leader is known.
+    paused_until: Millis,
 }
 
 /// The last computed timeout in ticks, with its inputs. It is cached because it is needed several times per
@@ -32,7 +37,12 @@ struct Set {
 
 impl Elections {
     pub(super) fn new(boot: u64) -> Elections {
-        Elections { attempts: boot << 16, leader: None, set: None, ticks: 0 }
+        Elections { attempts: boot << 16, leader: None, set: None, ticks: 0, paused_until: Millis(0) }
+    }
+
+    /// This replica's vote took `took_ms` to sync. Equally slow disks may have had to finish another sync first.
+    pub(super) fn wait_for_other_disks(&mut self, now: Millis, took_ms: u64) {
+        self.paused_until = Millis(now.0 + took_ms.min(timing::VOTE_SYNC_MS));
     }
 }
 
@@ -41,12 +51,60 @@ impl<D: Disk> Replica<D> {
     /// towards an election or a quorum check. Every tick counts towards a heartbeat.
     pub(super) fn tick_raft(&mut self) {
         self.elections.ticks += 1;
+        if self.elections.ticks.is_multiple_of(timing::HEARTBEAT_TICKS as u64) {
+            self.announce_pending_vote();
+        }
+        if self.is_election_timer_paused() {
+            return;
+        }
+
         if self.elections.ticks.is_multiple_of(self.timeout_factor) {
             self.node.tick();
         } else if self.leads() {
             let elapsed = std::mem::take(&mut self.node.raft.election_elapsed);
             self.node.tick();
             self.node.raft.election_elapsed = elapsed;
+        }
+    }
+
+    fn is_election_timer_paused(&self) -> bool {
+        let awaits_others = self.leader().is_none() && self.now < self.elections.paused_until;
+        // A sole voter wins at once, and Raft requires a new leader's log to be durable.
+        let would_win_unsynced = self.state.members.voters == [self.config.id] && self.has_unsynced_entries();
+
+        !self.leads() && (!self.is_ballot_durable() || awaits_others || would_win_unsynced)
+    }
+
+    /// Asks a candidate to wait for the vote that is being synced. A heartbeat response promises nothing, and
+    /// candidates of older releases ignore it.
+    fn announce_pending_vote(&mut self) {
+        let has_stalled = self.writes.running_ms(self.now) >= timing::VOTE_SYNC_MS;
+        if self.is_ballot_durable() || self.leader().is_some() || has_stalled {
+            return;
+        }
+
+        let raft = &mut self.node.raft;
+        if raft.vote != raft::INVALID_ID && raft.vote != raft.id {
+            let msg_type = MessageType::MsgHeartbeatResponse as i32;
+            let notice =
+                Message { msg_type, from: raft.id, to: raft.vote, term: raft.term, ..Message::default() };
+            raft.msgs.push(notice);
+        }
+    }
+
+    /// Applies the rules for elections on slow disks to a valid message, and returns whether Raft gets it.
+    pub(super) fn admit_to_election(&mut self, message: &Message) -> bool {
+        let raft = &mut self.node.raft;
+        let is_for_candidate = raft.state == StateRole::Candidate && message.term == raft.term;
+
+        match MessageType::from_i32(message.msg_type) {
+            Some(MessageType::MsgHeartbeatResponse) if is_for_candidate => {
+                raft.election_elapsed = 0;
+                false
+            }
+            Some(MessageType::MsgRequestPreVote) => self.is_ballot_durable(),
+            Some(MessageType::MsgTimeoutNow) => !self.has_unsynced_entries(),
+            _ => true,
         }
     }
 

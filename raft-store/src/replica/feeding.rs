@@ -112,7 +112,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// When `advance` must be called even without new input, because messages are being held back until then.
+    /// When a round must start even without new input, because messages are being held back until then.
     pub fn due(&self) -> Option<Millis> {
         [self.feeder.due(), self.telling_due()].into_iter().flatten().min()
     }
@@ -134,6 +134,24 @@ impl<D: Disk> Replica<D> {
         let told = if message.reject { self.follower.stream() } else { self.follower.acknowledges(self.now) };
         if let Some((feeder, stream)) = told {
             self.say(feeder, stream, &Feed::Ack { index: message.index, fits: !message.reject });
+        }
+    }
+
+    /// Keeps both ends of a feed from timing out while its messages wait for a slow disk.
+    pub(super) fn keep_feed_alive(&mut self, from: NodeId, stream: u64, message: &Feed) {
+        if self.writes.running_ms(self.now) < timing::SLOW_SYNC_MS || !self.follower.is_from(from, stream) {
+            return;
+        }
+        let news = match message {
+            Feed::Batch(batch) if batch.is_sound() => batch.news,
+            Feed::Piece(piece) if piece.is_sound() => piece.news,
+            _ => return,
+        };
+
+        self.follower.heard(self.now, news);
+        self.learn_leader(news);
+        if self.follower.acknowledges(self.now).is_some() {
+            self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true });
         }
     }
 
@@ -197,7 +215,7 @@ impl<D: Disk> Replica<D> {
             return self.refuse(from, "the disk is full");
         }
         let raft = &self.node.raft;
-        let index = raft.raft_log.committed;
+        let index = self.durable_commit();
         if batch.is_news() {
             return self.say(from, stream, &Feed::Ack { index, fits: true });
         }
@@ -295,6 +313,11 @@ impl<D: Disk> Replica<D> {
         self.follower.fed().is_some_and(|(_, news, _)| news.leader != 0) && !self.follower.is_silent(self.now)
     }
 
+    /// False if the disk is full or has stalled. Subscribers are then better served by another node.
+    fn stores_entries(&self) -> bool {
+        !self.log.is_disk_full() && self.writes.running_ms(self.now) < timing::FEED_LOST_MS
+    }
+
     fn place(&self) -> Place {
         let state = &self.state;
         Place { index: state.applied_index, term: state.applied_term, hash: state.hash }
@@ -326,7 +349,7 @@ impl<D: Disk> Replica<D> {
             leads: self.leads(),
             votes: self.state.members.voters.contains(&self.config.id),
             // A leader is never behind, even if its disk is full.
-            fresh: hops.is_some() && (self.leads() || !self.log.is_disk_full()),
+            fresh: hops.is_some() && (self.leads() || self.stores_entries()),
             members: &self.state.members,
             others: self.others(),
             piece_bytes: self.config.feed_piece_bytes,

@@ -8,8 +8,8 @@ use raft::ProgressState;
 use super::Replica;
 use crate::command::Command;
 use crate::disk::Disk;
-use crate::effect::Fatal;
 use crate::ids::{Millis, NodeId, Revision};
+use crate::log::job::{Maintenance, SnapshotStep};
 use crate::timing;
 
 /// The in-memory log may grow to the latest snapshot's size divided by this. A node that lags by less gets
@@ -18,7 +18,10 @@ const TRAILING_PART: u64 = 64;
 
 /// The state of periodic maintenance.
 pub(super) struct Housekeeping {
+    /// Whether a tick has passed since the commit index was last considered for storing.
     ticked: bool,
+    /// Whether this round has not taken its snapshot step yet.
+    may_step: bool,
     /// Everything applied before the last stop lies at or below this index.
     applied_before: u64,
     samples: VecDeque<(Millis, Revision)>,
@@ -35,6 +38,7 @@ impl Housekeeping {
     pub(super) fn new(applied_before: u64) -> Housekeeping {
         Housekeeping {
             ticked: false,
+            may_step: false,
             applied_before,
             samples: VecDeque::new(),
             snapshots_out: BTreeMap::new(),
@@ -48,8 +52,22 @@ impl Housekeeping {
         self.ticked = true;
     }
 
+    pub(super) fn begin_round(&mut self) {
+        self.may_step = true;
+    }
+
+    /// If a new leader replaced the log's tail with a shorter one, the removed entries were never applied.
+    pub(super) fn log_ends_at(&mut self, last: u64) {
+        self.applied_before = self.applied_before.min(last.max(1));
+    }
+
     pub(super) fn is_caught_up(&self, applied: u64) -> bool {
         applied > 0 && (applied >= self.applied_before || planted!(ServedBeforeCaughtUp))
+    }
+
+    /// Bridges the time from a quorum check to the peer's next heartbeat response.
+    pub(super) fn was_just_active(&self, peer: NodeId, now: Millis) -> bool {
+        self.answered.get(&peer.0).is_some_and(|at| now.since(*at) <= timing::HEARTBEAT_MS)
     }
 
     pub(super) fn snapshot_sent(&mut self, peer: NodeId, now: Millis) {
@@ -95,23 +113,37 @@ impl Housekeeping {
 }
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn keep_house(&mut self) -> Result<(), Fatal> {
-        let raft_log = &self.node.raft.raft_log;
-        let (commit, last) = (raft_log.committed, raft_log.last_index());
-        // If a new leader replaced the log's tail with a shorter one, the removed entries were never applied.
-        self.housekeeping.applied_before = self.housekeeping.applied_before.min(last.max(1));
-        if std::mem::take(&mut self.housekeeping.ticked) {
-            self.log.persist_commit(commit)?;
-            self.see_who_answers();
+    /// The disk maintenance that is due, if any. A queued batch stores the commit index anyway.
+    pub(super) fn plan_maintenance(&mut self, is_batch_queued: bool) -> Option<Maintenance> {
+        let log = self.log.idle()?;
+        let would_delay_election = self.writes.is_slow() && self.leader().is_none();
+
+        let may_step = self.housekeeping.may_step && !would_delay_election;
+        let starts_snapshot = may_step
+            && !log.is_disk_full()
+            && log.wants_snapshot(self.config.snapshot_every_bytes, self.state.applied_index);
+        let steps = starts_snapshot || (may_step && log.has_snapshot_work());
+
+        let has_ticked = std::mem::take(&mut self.housekeeping.ticked);
+        let is_commit_due = (has_ticked && self.writes.has_time_to_spare(self.now))
+            || self.unapplied.first().is_some_and(|entry| self.awaits_stored_commit(entry));
+        let commit = self.durable_commit();
+        let stores_commit = is_commit_due && !is_batch_queued && commit > log.hard_state().commit;
+
+        let restores_reserve = std::mem::take(&mut self.slow_disk.is_reserve_due);
+        if !steps && !stores_commit && !restores_reserve {
+            return None;
         }
-        self.bear()?;
-        if self.log.wants_snapshot(self.config.snapshot_every_bytes, self.state.applied_index)
-            && !self.log.is_disk_full()
-        {
-            self.log.begin_snapshot(&self.state, commit)?;
-        }
-        self.log.continue_snapshot(self.config.snapshot_step_bytes, self.slow_disk.is_light())?;
-        Ok(())
+
+        self.housekeeping.may_step = false;
+        let step =
+            SnapshotStep { bytes: self.config.snapshot_step_bytes, may_be_long: self.slow_disk.is_light() };
+        Some(Maintenance {
+            commit: stores_commit.then_some(commit),
+            restores_reserve,
+            snapshot: starts_snapshot.then(|| Box::new(self.state.clone())),
+            step: steps.then_some(step),
+        })
     }
 
     /// Drops the in-memory entries that no node is expected to need. Call this after subscribers have been
@@ -125,7 +157,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn see_who_answers(&mut self) {
+    pub(super) fn see_who_answers(&mut self) {
         let leads = self.leads();
         let led = std::mem::replace(&mut self.housekeeping.led, leads);
         if !leads {

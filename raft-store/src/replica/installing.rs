@@ -3,19 +3,17 @@
 //!
 //! Rounds stay short for any state size, except the round that frees the old state. Until then, objects that
 //! are equal in both states share memory. A partial snapshot is discarded when the feed changes. As in
-//! `feeding`, the feed must not look like a leader, and Raft must not be touched in the middle of a round.
+//! `feeding`, the feed must not look like a leader. These writes block the replica.
 
 use raft::RawNode;
 use raft::eraftpb::HardState;
 
 use super::{Replica, open};
-use crate::consistency::Marks;
 use crate::disk::Disk;
 use crate::effect::Fatal;
 use crate::feed::growing::Growing;
 use crate::feed::{Feed, Piece, Want, follow};
 use crate::ids::NodeId;
-use crate::log::outbound::Unsynced;
 use crate::state::State;
 use crate::storage::{Memory, Tail};
 use crate::{limits, raft_log_drain};
@@ -29,6 +27,11 @@ pub(super) struct Installing {
 }
 
 impl<D: Disk> Replica<D> {
+    /// Whether a snapshot is arriving over a feed. No entries are applied meanwhile.
+    pub fn is_loading_snapshot(&self) -> bool {
+        self.growing.is_some() || self.installing.is_some()
+    }
+
     pub(super) fn take_piece(&mut self, from: NodeId, stream: u64, piece: Piece) {
         if self.leads() || !self.follower.is_from(from, stream) {
             return self.say(from, stream, &Feed::Leave);
@@ -43,7 +46,9 @@ impl<D: Disk> Replica<D> {
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
         match () {
-            () if index <= committed => self.say(from, stream, &Feed::Ack { index: committed, fits: true }),
+            () if index <= committed => {
+                self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true })
+            }
             // The log already has all of the snapshot's entries. They were only not known to be committed.
             () if log.match_term(index, term) => {
                 let own = self.node.raft.term.max(piece.news.term);
@@ -82,7 +87,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn take_in_fed(&mut self) -> Result<(), Fatal> {
         let fed = self.follower.stream();
         let Some(mut growing) = self.growing.take().filter(|growing| fed == Some(growing.source())) else {
-            return Ok(self.log.drop_fed()?);
+            return Ok(self.log.blocking().drop_fed()?);
         };
         if !growing.is_waiting() {
             self.growing = Some(growing);
@@ -107,11 +112,11 @@ impl<D: Disk> Replica<D> {
 
     /// Returns false if the disk has no space for the chunks.
     fn write_pieces(&mut self, growing: &mut Growing) -> Result<bool, Fatal> {
-        if growing.taken() == 0 && !self.log.begin_fed(growing.place().0)? {
+        if growing.taken() == 0 && !self.log.blocking().begin_fed(growing.place().0)? {
             return Ok(false);
         }
         while let Some(piece) = growing.next() {
-            if !self.log.write_fed(&piece, 4 * self.config.snapshot_step_bytes as u64)? {
+            if !self.log.blocking().write_fed(&piece, 4 * self.config.snapshot_step_bytes as u64)? {
                 return Ok(false);
             }
             growing.take(&piece);
@@ -123,7 +128,7 @@ impl<D: Disk> Replica<D> {
         let ((from, stream), place, term) = (growing.source(), growing.place(), growing.term());
         match growing.finish() {
             Ok(state) if (state.applied_index, state.applied_term) == place => {
-                self.log.end_fed()?;
+                self.log.blocking().end_fed()?;
                 self.installing = Some(Installing { state, from, stream, term });
                 Ok(())
             }
@@ -137,19 +142,19 @@ impl<D: Disk> Replica<D> {
         if let Some((feeder, stream)) = self.follower.shun(self.now) {
             self.say(feeder, stream, &Feed::Leave);
         }
-        Ok(self.log.drop_fed()?)
+        Ok(self.log.blocking().drop_fed()?)
     }
 
-    /// Installs a received snapshot if it is newer, and returns whether it did. Call this only between
-    /// rounds, because it recreates the Raft node.
-    pub(super) fn install_fed(&mut self) -> Result<bool, Fatal> {
-        let Some(installing) = self.installing.take() else { return Ok(false) };
+    /// Installs a received snapshot if it is newer. Call this only while the disk is idle, because it
+    /// recreates the Raft node.
+    pub(super) fn install_fed(&mut self) -> Result<(), Fatal> {
+        let Some(installing) = self.installing.take() else { return Ok(()) };
         let Installing { state, from, stream, term } = installing;
         let (index, applied_term) = (state.applied_index, state.applied_term);
         let log = &self.node.raft.raft_log;
         if self.leads() || index <= log.committed || log.match_term(index, applied_term) {
-            self.log.drop_fed()?;
-            return Ok(false);
+            self.log.blocking().drop_fed()?;
+            return Ok(());
         }
         let supported = self.config.supported;
         if !supported.holds(state.version) {
@@ -160,7 +165,7 @@ impl<D: Disk> Replica<D> {
         let term = own.term.max(term).max(applied_term);
         let vote = if term == own.term { own.vote } else { raft::INVALID_ID };
         let hard_state = HardState { term, vote, commit: index };
-        let _ = self.log.persist(Unsynced::installing(hard_state.clone(), state.clone()))?.open();
+        self.log.blocking().install(&state, hard_state.clone(), Vec::new())?;
         let memory = Memory::new((index, applied_term), Tail::default(), hard_state, state.clone())
             .in_messages_of(self.config.snapshot_message_bytes);
         let settings = open::settings(&self.config, index);
@@ -169,13 +174,10 @@ impl<D: Disk> Replica<D> {
         self.set_election_timeout();
         self.node.raft.leader_id =
             if self.state.members.is_empty() || !self.is_member() { leader } else { 0 };
-        self.state = state;
-        self.marks = Marks::default();
-        self.marks.applied(self.state.applied_index, self.state.hash);
+        self.replace_state(state);
         self.incoming = None;
         self.reads.leader_changed();
-        self.compare_with_feeder();
         self.say(from, stream, &Feed::Ack { index, fits: true });
-        Ok(true)
+        Ok(())
     }
 }

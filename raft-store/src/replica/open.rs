@@ -9,6 +9,7 @@ use super::housekeeping::Housekeeping;
 use super::membership::Membership;
 use super::proposals::Proposals;
 use super::reads::Reads;
+use super::writing::Writes;
 use crate::config::Config;
 use crate::consistency::Marks;
 use crate::disk::Disk;
@@ -20,6 +21,7 @@ use crate::ids::Millis;
 use crate::limits;
 use crate::log::Log;
 use crate::log::identity::Identity;
+use crate::log::job::LogSlot;
 use crate::log::recover::{self, Found, OpenError};
 use crate::raft_log_drain;
 use crate::state::State;
@@ -105,9 +107,10 @@ impl<D: Disk> Replica<D> {
             marks: Marks { newest: (state.applied_index, state.hash), every: Vec::new() },
             now: Millis(0),
             effects: Vec::new(),
-            held: None,
-            committed: None,
-            inbox: Vec::new(),
+            deferred: Default::default(),
+            writes: Writes::new(log.hard_state()),
+            outbound: Default::default(),
+            unapplied: Vec::new(),
             incoming: None,
             reported: (0, Role::Follower, None),
             elections: Elections::new(log.boot()),
@@ -119,7 +122,7 @@ impl<D: Disk> Replica<D> {
             started: false,
             config,
             timeout_factor: 1,
-            log,
+            log: LogSlot::Idle(Box::new(log)),
             node,
             state,
         };

@@ -10,7 +10,6 @@ use super::Replica;
 use crate::codec;
 use crate::command::Command;
 use crate::disk::Disk;
-use crate::effect::Fatal;
 use crate::ids::{Millis, NodeId};
 use crate::timing;
 
@@ -28,6 +27,33 @@ pub(super) struct SlowDisk {
     /// help, and each election uses some of the remaining space.
     in_vain: u32,
     looked: Millis,
+    /// Whether the next maintenance checks if a full disk has space again.
+    pub(super) is_reserve_due: bool,
+    sample: Option<Sample>,
+}
+
+/// An entry by which a leader compares its disk with those of the other voters. If they are as slow, or
+/// cannot commit without it, another leader would be no faster, and the election would interrupt reads.
+struct Sample {
+    term: u64,
+    index: u64,
+    appended: Millis,
+    /// How long the entry took to commit.
+    commit_ms: Option<u64>,
+    /// Whether a leadership transfer was started because of it.
+    has_yielded: bool,
+}
+
+impl Sample {
+    /// The entry's age if the quorum was much faster than that, and otherwise zero.
+    fn delay_ms(&self, now: Millis) -> u64 {
+        let age_ms = now.since(self.appended);
+        let is_outrun = |commit_ms: u64| {
+            age_ms >= (commit_ms * timing::SLOWER_THAN_QUORUM).min(commit_ms + timing::BEHIND_QUORUM_MS)
+        };
+
+        if self.commit_ms.is_some_and(is_outrun) { age_ms } else { 0 }
+    }
 }
 
 impl SlowDisk {
@@ -69,19 +95,65 @@ impl<D: Disk> Replica<D> {
     pub(super) fn bears(&self, entries: &mut Vec<Entry>) -> bool {
         let Some(last) = entries.iter().rposition(is_a_leaders_own) else { return entries.is_empty() };
         entries.truncate(last + 1);
-        entries.iter().all(is_a_leaders_own)
-            || self.log.has_headroom(entries.iter().map(prost::Message::encoded_len).sum())
+        let bytes = entries.iter().map(prost::Message::encoded_len).sum();
+        entries.iter().all(is_a_leaders_own) || self.log.idle().is_some_and(|log| log.has_headroom(bytes))
+    }
+
+    /// Measures how long a leader's own disk keeps it from applying an entry, and yields if it has stalled.
+    pub(super) fn compare_disk_with_quorum(&mut self) {
+        let sample = self.slow_disk.sample.take();
+        if !self.leads() {
+            return;
+        }
+
+        let term = self.node.raft.term;
+        if let Some(mut sample) = sample.filter(|sample| sample.term == term) {
+            if self.node.raft.raft_log.committed >= sample.index {
+                sample.commit_ms.get_or_insert(self.now.since(sample.appended));
+            }
+
+            let delay_ms = sample.delay_ms(self.now);
+            if self.state.applied_index < sample.index {
+                if delay_ms >= timing::STALLED_SYNC_MS * self.timeout_factor {
+                    self.yield_stalled(&mut sample);
+                }
+                self.slow_disk.sample = Some(sample);
+                return;
+            }
+            self.slow_disk.synced(delay_ms);
+        }
+
+        let index = self.node.raft.raft_log.last_index();
+        if index > self.state.applied_index {
+            self.slow_disk.sample =
+                Some(Sample { term, index, appended: self.now, commit_ms: None, has_yielded: false });
+        }
+    }
+
+    /// Tries one transfer, which is faster than an election timeout, and then steps down.
+    fn yield_stalled(&mut self, sample: &mut Sample) {
+        if self.node.raft.lead_transferee.is_some() {
+            return;
+        }
+
+        match self.heir() {
+            Some(heir) if !sample.has_yielded => {
+                tracing::warn!(to = %heir, "the leader's disk has stalled; transferring leadership");
+                sample.has_yielded = true;
+                self.node.transfer_leader(heir.0);
+            }
+            Some(_) => self.node.raft.become_follower(sample.term, raft::INVALID_ID),
+            None => {}
+        }
     }
 
     /// Checks whether a full disk has space again, and transfers leadership if the disk is full or slow.
-    pub(super) fn bear(&mut self) -> Result<(), Fatal> {
+    pub(super) fn check_disk(&mut self) {
         if self.now.since(self.slow_disk.looked) < timing::SLOW_DISK_LOOK_MS {
-            return Ok(());
+            return;
         }
         self.slow_disk.looked = self.now;
-        if self.log.is_disk_full() {
-            self.log.restore_reserve()?;
-        }
+        self.slow_disk.is_reserve_due = self.log.is_disk_full();
         if !self.log.is_disk_full() {
             self.slow_disk.in_vain = 0;
         }
@@ -100,7 +172,6 @@ impl<D: Disk> Replica<D> {
             tracing::warn!(to = %heir, full = self.log.is_disk_full(), "the leader's disk is full or slow; transferring leadership");
             self.node.transfer_leader(heir.0);
         }
-        Ok(())
     }
 
     /// The responsive voter with the most entries. Ties go to the next ID in round-robin order, so that
@@ -109,7 +180,7 @@ impl<D: Disk> Replica<D> {
         let progress = self.node.raft.prs().iter();
         let fit = progress.filter(|(id, progress)| {
             **id != self.config.id.0
-                && progress.recent_active
+                && (progress.recent_active || self.housekeeping.was_just_active(NodeId(**id), self.now))
                 && self.state.members.voters.contains(&NodeId(**id))
         });
         let comes = |id: u64| Reverse((id < self.config.id.0, id));

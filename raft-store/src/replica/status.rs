@@ -12,7 +12,7 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
     let members = &replica.state.members;
     Status {
         id: replica.config.id,
-        term: raft.term,
+        term: replica.log.hard_state().term,
         role: replica.role(),
         leader: replica.leader(),
         commit: raft.raft_log.committed,
@@ -34,7 +34,6 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
             commit: news.commit,
             silent_ms: replica.now.since(heard),
         }),
-        is_loading_snapshot: replica.growing.is_some() || replica.installing.is_some(),
         feeds: replica.feeder.feeds(),
         diverged: replica.follower.diverged,
     }

@@ -24,6 +24,7 @@ mod power;
 mod quorum;
 mod rounds;
 mod scenarios;
+mod slow_disks;
 mod snapshots;
 mod speed;
 mod streams;

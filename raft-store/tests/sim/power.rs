@@ -33,15 +33,14 @@ pub fn a_vote_is_not_given_twice_over_a_power_cut() {
         world.run_for(delay);
         let leads = world.leader().unwrap();
         let before = world.status(leads).unwrap().term;
-        let newer = |w: &World| -> Vec<u64> {
-            (1..=3).filter(|id| w.status(*id).is_some_and(|status| status.term > before)).collect()
-        };
-        world.crash(leads);
-        assert!(world.run_until(10_000, |w| !newer(w).is_empty()));
-        let follows = |id: &u64| world.status(*id).unwrap().role == Role::Follower;
-        let Some(candidate) = newer(&world).into_iter().find(|id| !follows(id)) else { continue };
+        // Voters campaign in the order of their IDs.
+        let candidate = leads % 3 + 1;
         let voter = 6 - leads - candidate;
-        assert!(world.run_until(1_000, |w| newer(w).len() == 2));
+        world.nodes.get_mut(&voter).unwrap().slow_until = world.now + 1_000;
+
+        world.crash(leads);
+        assert!(world.run_until(10_000, |w| w.status(candidate).unwrap().term > before));
+        assert!(world.run_until(1_000, |w| w.status(voter).unwrap().leader != Some(NodeId(leads))));
         // Power fails after the early messages are sent, but before the sync. A vote sent early would elect
         // its candidate.
         world.crash_after_outbox(voter);

@@ -91,7 +91,7 @@ fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
     let mut replica = Replica::open(world.nodes[&1].disk.clone(), config).unwrap();
     let now = Millis(world.now);
     (0..40).for_each(|_| replica.handle(now, Input::Tick));
-    assert_eq!(replica.status().role, Role::Leader, "the election timeout has passed");
+    assert!(replica.status().last_term > replica.status().term, "it has appended an entry as the leader");
     let sends = |effects: &[Effect]| effects.iter().filter(|e| matches!(e, Effect::Send { .. })).count();
     assert_eq!(sends(&replica.outbox(now)), 0, "it has won, but its term is not on disk");
     assert!(sends(&replica.advance(now).unwrap()) > 0);

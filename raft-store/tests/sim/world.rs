@@ -3,6 +3,7 @@
 mod agenda;
 mod asleep;
 mod clock;
+mod disk_jobs;
 mod durable;
 mod gossip;
 mod growth;
@@ -26,6 +27,7 @@ use crate::watchers::Watchers;
 use agenda::Agenda;
 use asleep::{Stall, Unread};
 use clock::Clock;
+use disk_jobs::Job;
 use nodes::Nodes;
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
@@ -66,6 +68,8 @@ pub enum Event {
     },
     /// A paused process may resume.
     Woken(u64),
+    /// A disk job may have reached its next stage.
+    Disk(u64),
     Restart(u64),
     Client,
     Pilot,
@@ -112,6 +116,8 @@ pub struct Node {
     pub unread: Vec<Unread>,
     /// A round that waits for its disk.
     pub stall: Option<Stall>,
+    /// The disk job that is running beside the replica.
+    pub job: Option<Job>,
     /// Until this time, each of the node's syncs takes `slow_ms`.
     pub slow_until: u64,
     pub slow_ms: u64,
@@ -148,6 +154,8 @@ pub struct World {
     pub ticks_together: u64,
     /// Uses production's segment and snapshot sizes, instead of small ones that produce many files.
     pub roomy: bool,
+    /// The drivers block on their disks, with `Replica::advance`. The agent's does not.
+    pub blocks: bool,
     pub clients: Clients,
     pub watchers: Watchers,
     pub times: Times,
@@ -192,6 +200,7 @@ impl World {
             blind: false,
             ticks_together: 1,
             roomy: false,
+            blocks: seed % 5 == 4,
             clients: Clients::default(),
             watchers: Watchers::default(),
             times: Times::default(),
@@ -229,6 +238,7 @@ impl World {
             paused_until: 0,
             unread: Vec::new(),
             stall: None,
+            job: None,
             slow_until: 0,
             slow_ms: 300,
             broken: false,
@@ -312,6 +322,7 @@ impl World {
                 self.input(to, Input::SnapshotSent { peer: NodeId(peer), ok })
             }
             Event::Woken(id) => self.awaken(id),
+            Event::Disk(id) => self.continue_job(id),
             Event::Restart(id) => self.restart(id),
             Event::Client => crate::clients::turn(self),
             Event::Pilot => {

@@ -76,9 +76,9 @@ async fn request(cluster: &Cluster, to: NodeId, node: NodeId, limit: Duration) -
 }
 
 async fn own(store: &Store) -> Progress {
-    // A stalled disk can block the replica's thread, and the response must not depend on it.
-    let status = timeout(timing::PROGRESS_REQUEST.get() / 4, store.status()).await.ok().flatten();
-    let is_loading_snapshot = status.is_some_and(|status| status.is_loading_snapshot);
+    // A stalled disk can block the replica's thread during a snapshot, and the response must not depend on it.
+    let limit = timing::PROGRESS_REQUEST.get() / 4;
+    let is_loading_snapshot = timeout(limit, store.is_loading_snapshot()).await.unwrap_or(false);
     let is_starting = store.staleness_warning().is_some();
     let (applied, _) = store.view().applied();
 

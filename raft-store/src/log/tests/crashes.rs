@@ -60,7 +60,7 @@ fn what_was_found_is_durable_once_the_log_is_started() {
                     disk.fail_sync(None);
                 }
                 false => {
-                    let (bytes, _) = log.encode(last);
+                    let (bytes, _) = last.encode(log.next_sequence, &log.chain, log.current().salt);
                     let name = log.current().name();
                     log.disk.write_at(&name, log.end, &bytes).unwrap();
                 }

@@ -41,6 +41,7 @@ impl World {
     /// Kills the process. Its writes stay readable, even if they are not durable.
     pub fn kill(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().replica = None;
+        self.nodes.get_mut(&id).unwrap().job = None;
         self.forget_unread(id);
         self.checks.died(NodeId(id));
         self.clients.node_died(id);
@@ -93,6 +94,7 @@ impl World {
         node.disk.set_capacity(None);
         // Run the round that was waiting for the pause to end now.
         node.advance_due = false;
+        self.end_slow_sync(id);
         self.restart(id);
         self.awaken(id);
         self.wake(id);

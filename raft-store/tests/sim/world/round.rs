@@ -5,7 +5,6 @@ use super::*;
 
 impl World {
     pub(super) fn advance(&mut self, id: u64) {
-        let now = self.clock(id);
         let node = self.nodes.get_mut(&id).unwrap();
         node.advance_due = false;
         if node.paused_until > self.now {
@@ -15,6 +14,11 @@ impl World {
         }
         // Perform the effects left over from the previous round first.
         self.awaken(id);
+        if self.blocks { self.blocking_round(id) } else { self.polling_round(id) }
+    }
+
+    fn blocking_round(&mut self, id: u64) {
+        let now = self.clock(id);
         let between = self.faults_of([id, id]).between;
         let node = self.nodes.get_mut(&id).unwrap();
         node.advance_due = false;
@@ -166,6 +170,6 @@ fn joined(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
 }
 
 /// Whether the simulator caused this error.
-fn has_failed(disk: &MemDisk, error: &LogError) -> bool {
+pub(super) fn has_failed(disk: &MemDisk, error: &LogError) -> bool {
     disk.failed_at().is_some() || matches!(error, LogError::Disk(error) if error.is_full())
 }

@@ -112,7 +112,6 @@ impl Simulation {
             refused_messages: 0,
             peers: self.voters.union(&self.learners).filter(|id| **id != self.leader).map(peer).collect(),
             fed_by: None,
-            is_loading_snapshot: false,
             feeds: 0,
             diverged: None,
         }

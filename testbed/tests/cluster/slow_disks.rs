@@ -1,0 +1,85 @@
+//! Disks whose syncs take longer than an election timeout.
+
+use std::fs;
+
+use testbed::Kind;
+
+use crate::disk::leader;
+use crate::fencing::{beating, first_beat_elsewhere, last_beat};
+use crate::world::World;
+
+/// Three nodes whose syncs can be delayed.
+fn cluster(name: &str) -> World {
+    let world = World::untouched(3, name);
+
+    for (index, host) in world.bed.hosts().iter().enumerate() {
+        let agent = format!("skein agent --cgroup-parent {}", host.cgroup_parent());
+        let command = format!("/usr/local/bin/testbed delay-syncs /srv/sync-ms {agent}");
+        host.start_program_as_agent(command.split(' ').map(String::from).collect(), false).unwrap();
+        world.until_told_nothing(index);
+    }
+
+    world.unite();
+    world
+}
+
+fn delay_syncs(world: &World, index: usize, milliseconds: u64) {
+    fs::write(world.host(index).srv_path().join("sync-ms"), milliseconds.to_string()).unwrap();
+}
+
+fn until_leader(world: &World, asked: usize, former: Option<usize>) -> usize {
+    let mut found = None;
+    world.until("there is a new leader", || {
+        found = leader(world, asked);
+        found.is_some() && found != former
+    });
+    found.unwrap()
+}
+
+#[test]
+fn slow_disks_elect_a_leader_and_keep_fenced_pods_running() {
+    let world = cluster("slow-disks");
+    let sets = ["db1", "db2", "db3"];
+    for (index, set) in sets.into_iter().enumerate() {
+        world.apply(0, &beating("StatefulSet", set, world.host(index).name()));
+        world.until("the pod runs", || world.running(0, set) == [world.host(index).name()]);
+    }
+
+    let lost = until_leader(&world, 0, None);
+    let survivors = [(lost + 1) % 3, (lost + 2) % 3];
+    for index in survivors {
+        delay_syncs(&world, index, 2_000);
+    }
+    world.host(lost).kill(Kind::Silent).unwrap();
+
+    until_leader(&world, survivors[0], Some(lost));
+    for index in survivors {
+        world.run(index, &["skein", "create", "configmap", sets[index]]);
+    }
+    world.until("the lost pod's replacement is scheduled", || {
+        let pods = world.get_list(survivors[0], "pods");
+        let nodes = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str());
+        nodes.filter(|node| *node != world.host(lost).name()).count() == 3
+    });
+    let replaced = first_beat_elsewhere(&world, lost, sets[lost]);
+
+    for index in survivors {
+        world.until("the other pods still run", || last_beat(&world, index, sets[index]) > replaced);
+
+        let log = world.bed.logs(world.host(index).name()).unwrap();
+        assert!(!log.contains("thawing the pod"), "a pod was frozen:\n{log}");
+        assert!(!log.contains("fitness changed"), "a node was found unfit:\n{log}");
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_stalls_yields() {
+    let world = cluster("stalled-leader");
+    let stalled = until_leader(&world, 0, None);
+    let other = (stalled + 1) % 3;
+
+    delay_syncs(&world, stalled, 600_000);
+    world.run(other, &["skein", "create", "configmap", "written"]);
+
+    until_leader(&world, other, Some(stalled));
+}

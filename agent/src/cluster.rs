@@ -10,7 +10,7 @@ use crate::clock::comparison::Suspicion;
 use crate::config::{Config, PublishAddresses};
 use crate::identity::Identity;
 use crate::identity::roster::Roster;
-use crate::mesh::Mesh;
+use crate::mesh::{Mesh, unknown_nodes};
 use crate::store::Store;
 
 /// What a driver needs to act as a cluster member. The state of a subsystem belongs in that subsystem's handle.
@@ -27,6 +27,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// What the operator should do if this node has no leader, and its member list may be too old to find one.
+    pub fn outdated_members_advice(&self) -> Option<String> {
+        if self.store.leader().is_some() {
+            return None;
+        }
+
+        unknown_nodes::advice(self.name(), self.mesh.unknown_nodes())
+    }
+
     /// This node's name.
     pub fn name(&self) -> &str {
         &self.identity.member.name

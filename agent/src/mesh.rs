@@ -22,9 +22,10 @@ mod thread;
 mod timers;
 pub(crate) mod tls;
 mod udp;
+pub(crate) mod unknown_nodes;
 pub mod wire;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -44,6 +45,7 @@ use port::Half;
 use refusals::Refusals;
 pub use timers::{Timer, Timers};
 use udp::Watched;
+use unknown_nodes::UnknownNodes;
 use wire::{Request, Response};
 
 /// The kinds of connection between two nodes.
@@ -151,6 +153,7 @@ struct Inner {
     packets: OnceLock<Mutex<packets::Packets>>,
     is_on_demand: AtomicBool,
     refusals: Refusals,
+    unknown: Arc<UnknownNodes>,
     hints: hints::Hints,
     raft: Mutex<Queues>,
     incoming: mpsc::Sender<Incoming>,
@@ -197,14 +200,18 @@ impl Mesh {
         let failed = |cause| MeshError::Listen { address, cause };
         let (mesh, raft) = port::bind_both(address).map_err(failed)?;
         let (packets, arrived) = mpsc::channel(1024);
+        let unknown = Arc::new(UnknownNodes::new(&identity.ca_certificate));
         let lane = |half: Half, socket| {
-            let server = tls::server(credential, roster.clone(), half, identity.epoch)?;
+            let server = tls::server(credential, roster.clone(), unknown.clone(), half, identity.epoch)?;
             Lane::start(half, socket, server, packets.clone()).map_err(failed)
         };
         let (mesh, raft_lane) = (lane(Half::Mesh, mesh)?, lane(Half::Raft, raft)?);
         let mut client = HashMap::new();
         for class in [Class::Control, Class::Bulk, Class::Raft] {
-            client.insert(class, tls::client(credential, roster.clone(), class, identity.epoch)?);
+            client.insert(
+                class,
+                tls::client(credential, roster.clone(), unknown.clone(), class, identity.epoch)?,
+            );
         }
         let inner = Inner {
             mesh,
@@ -220,6 +227,7 @@ impl Mesh {
             packets: OnceLock::new(),
             is_on_demand: AtomicBool::new(false),
             refusals: Refusals::default(),
+            unknown,
             hints: Default::default(),
             raft: Mutex::default(),
             incoming,
@@ -288,6 +296,11 @@ impl Mesh {
     /// Whether the peers that respond reject this node's key, and none has accepted it since.
     pub fn is_refused(&self) -> bool {
         self.0.refusals.is_reported()
+    }
+
+    /// The names of the recently rejected peers that have a node certificate of this cluster.
+    pub fn unknown_nodes(&self) -> BTreeSet<String> {
+        self.0.unknown.names(&self.0.roster, clock::millis())
     }
 
     /// Whether the members' rejections prove that this node has been removed. `is_unlisted` if its own member list agrees.

@@ -14,6 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::unknown_nodes::UnknownNodes;
 use super::wire::{self, Datagram};
 use super::{Class, listen_address, tls};
 use crate::identity::Identity;
@@ -28,7 +29,8 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let identity = Identity::load(data)?.ok_or("this machine is not a cluster member")?;
     let (roster, mut endpoint) = (Roster::default(), Endpoint::client(listen_address(0))?);
     roster.replace(identity.known.clone());
-    let config = tls::client(&Credential::new(&identity)?, roster, Class::Control, identity.epoch)?;
+    let unknown = UnknownNodes::new(&identity.ca_certificate).into();
+    let config = tls::client(&Credential::new(&identity)?, roster, unknown, Class::Control, identity.epoch)?;
     endpoint.set_default_client_config(config);
     let agent_down = watch::Sender::new(false);
     let others = identity.known.iter().filter(|member| member.id != identity.member.id);

@@ -4,6 +4,7 @@
 //! the CA by its hash.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::WebPkiServerVerifier;
@@ -15,11 +16,12 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use sha2::{Digest, Sha256};
 
 use super::port::Half;
+use super::unknown_nodes::UnknownNodes;
 use super::{Class, MeshError};
 use crate::identity::credential::Credential;
 use crate::identity::pki;
 use crate::identity::roster::Roster;
-use crate::timing;
+use crate::{clock, timing};
 
 /// ALPN of the control connection, which includes the protocol version.
 pub const CONTROL: &[u8] = b"skein-control/1";
@@ -60,13 +62,18 @@ fn failed(error: impl std::fmt::Display) -> MeshError {
 pub fn server(
     credential: &Credential,
     roster: Roster,
+    unknown: Arc<UnknownNodes>,
     half: Half,
     epoch: u64,
 ) -> Result<quinn::ServerConfig, MeshError> {
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(failed)?
-        .with_client_cert_verifier(Arc::new(MemberVerifier { roster, members_only: half == Half::Raft }))
+        .with_client_cert_verifier(Arc::new(MemberVerifier {
+            roster,
+            unknown,
+            members_only: half == Half::Raft,
+        }))
         .with_cert_resolver(Arc::new(credential.clone()));
     config.alpn_protocols = match half {
         Half::Mesh => vec![CONTROL.to_vec(), BULK.to_vec(), JOIN.to_vec(), OLD_JOIN.to_vec()],
@@ -88,6 +95,7 @@ pub fn server(
 pub fn client(
     credential: &Credential,
     roster: Roster,
+    unknown: Arc<UnknownNodes>,
     class: Class,
     epoch: u64,
 ) -> Result<quinn::ClientConfig, MeshError> {
@@ -95,7 +103,7 @@ pub fn client(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(failed)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(MemberVerifier { roster, members_only: true }))
+        .with_custom_certificate_verifier(Arc::new(MemberVerifier { roster, unknown, members_only: true }))
         .with_client_cert_resolver(Arc::new(credential.clone()));
     let protocol = match class {
         Class::Control => CONTROL.to_vec(),
@@ -161,10 +169,28 @@ fn transport() -> quinn::TransportConfig {
     transport
 }
 
+/// The name in a node certificate that this CA has issued, at any time.
+pub fn certified_node(ca_certificate: &str, certificate: &CertificateDer<'_>) -> Option<String> {
+    let (subject, _) = pki::subject(certificate).ok()?;
+    let name = subject.strip_prefix("system:node:")?;
+
+    let mut roots = RootCertStore::empty();
+    roots.add(pki::certificate_der(ca_certificate).ok()?).ok()?;
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
+
+    let (not_before, _) = pki::validity(certificate).ok()?;
+    let issued = UnixTime::since_unix_epoch(Duration::from_secs(not_before.try_into().ok()?));
+    let server_name = ServerName::try_from(pki::SERVER_NAME).ok()?;
+    verifier.verify_server_cert(certificate, &[], &server_name, &[], issued).ok()?;
+
+    Some(name.into())
+}
+
 /// Accepts certificates whose key is on the member list.
 #[derive(Clone)]
 struct MemberVerifier {
     roster: Roster,
+    unknown: Arc<UnknownNodes>,
     /// Whether a client certificate is required.
     members_only: bool,
 }
@@ -181,7 +207,10 @@ impl MemberVerifier {
             .map_err(|_| rustls::Error::InvalidCertificate(rustls::CertificateError::BadEncoding))?;
         match self.roster.by_key(&hash) {
             Some(_) => Ok(()),
-            None => Err(rustls::Error::General(UNKNOWN_KEY.into())),
+            None => {
+                self.unknown.record(certificate, clock::millis());
+                Err(rustls::Error::General(UNKNOWN_KEY.into()))
+            }
         }
     }
 }

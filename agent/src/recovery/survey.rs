@@ -113,6 +113,8 @@ pub enum SurveyError {
     NotJoining(String, u64, String),
     #[error("{REMOVED}. If those are lost: {0}")]
     Refused(RecoverError),
+    #[error("{advice}. If the quorum is permanently lost: {unreached}")]
+    UnknownNodes { advice: String, unreached: RecoverError },
     #[error("this node is already joining a new cluster epoch: watch 'skein cluster status'")]
     AlreadyJoining,
     #[error("the store has stopped")]
@@ -147,6 +149,11 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
         }
         (Err(unreached @ RecoverError::Unreached(..)), _) if cluster.mesh.is_refused() => {
             Err(SurveyError::Refused(unreached))
+        }
+        (Err(unreached @ RecoverError::Unreached(..)), _)
+            if let Some(advice) = cluster.outdated_members_advice() =>
+        {
+            Err(SurveyError::UnknownNodes { advice, unreached })
         }
         (planned, _) => Ok(planned?),
     }

@@ -10,6 +10,7 @@ use raft_store::{Supported, Version};
 use serde_json::json;
 use testbed::Kind;
 
+use crate::backups::{attempt, expect, sh};
 use crate::world::World;
 
 fn names(world: &World) -> Vec<String> {
@@ -250,4 +251,45 @@ fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
     let second = world.fails(0, &["skein", "agent"]);
     assert!(second.contains("another agent is running on this machine"), "{second}");
     assert!(world.run(0, &["skein", "get", "nodes"]).contains("host1"), "it took nothing from the first");
+}
+
+#[test]
+fn a_node_that_knows_none_of_the_current_members_is_told_to_reset_and_join() {
+    let world = World::bare(4, "outdated");
+    let has_voters = |index: usize, count: usize| {
+        world.status(index).is_some_and(|status| status["voters"].as_array().map(Vec::len) == Some(count))
+    };
+    world.run(0, &testbed::cluster::init_command());
+    let token = world.run(0, &["skein", "token", "create", "--no-voter"]);
+    sh(&world, 1, token.lines().find(|line| line.trim().starts_with("skein join")).unwrap());
+    world.until("host2 has the state", || has_voters(1, 1));
+
+    world.host(1).kill(Kind::Silent).unwrap();
+    world.join(0, 2);
+    world.join(0, 3);
+    world.until("the new nodes vote", || [0, 2, 3].iter().all(|index| has_voters(*index, 3)));
+    world.until("host1 is removed", || {
+        attempt(&world, 2, "skein node rm host1 --force").1.contains("not found")
+    });
+    world.until("a new node is the only voter", || {
+        has_voters(2, 1) && world.status(2).is_some_and(|status| status["leader"] == status["voters"][0])
+    });
+    world.host(0).kill(Kind::Silent).unwrap();
+
+    world.host(1).boot().unwrap();
+    world.host(1).start_agent().unwrap();
+    let remedy = "run 'skein node reset' here and 'skein node rm host2' there";
+    world.until("its status names the remedy", || {
+        let (_, status) = attempt(&world, 1, "skein cluster status");
+        status.contains(remedy) && !status.contains("cluster recover")
+    });
+    expect(&world, 1, &format!("skein node locate {}", world.host(2).address()), 1, remedy);
+    expect(&world, 1, "skein cluster recover", 1, remedy);
+
+    world.host(1).stop_agent(Signal::SIGKILL).unwrap();
+    sh(&world, 1, "skein node reset --yes");
+    world.until("host2 is removed", || attempt(&world, 2, "skein node rm host2").1.contains("not found"));
+    world.host(1).start_agent().unwrap();
+    world.until_told_nothing(1);
+    world.join(2, 1);
 }

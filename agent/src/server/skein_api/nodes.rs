@@ -36,6 +36,10 @@ pub async fn locate(cluster: &Cluster, address: &str) -> Reply {
     let parsed = parsed
         .map_err(|_| ApiError::BadRequest(format!("invalid address \"{address}\": use IP or IP:PORT")))?;
     let id = cluster.mesh.locate(parsed).await.map_err(|why| {
+        if let Some(advice) = cluster.outdated_members_advice() {
+            return ApiError::BadRequest(format!("no known node was found at {parsed}; {advice}"));
+        }
+
         ApiError::BadRequest(format!(
             "no other node of this cluster was found at {parsed} ({why}): check the address, and that its agent is running"
         ))

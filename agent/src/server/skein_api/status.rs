@@ -73,6 +73,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let advice = match replica.leader {
         None if lifecycle.is_removed() => Some(removal::ADVICE.to_string()),
         None if cluster.mesh.is_refused() => Some(survey::REMOVED.to_string()),
+        None if let Some(advice) = cluster.outdated_members_advice() => Some(advice),
         leader => cluster
             .store
             .disk_full_error_without(&gone)

@@ -15,6 +15,7 @@ pub(crate) mod http;
 mod impersonation;
 pub(crate) mod listen;
 pub(crate) mod lists;
+mod local_pods;
 mod metrics;
 pub(crate) mod passwords;
 pub(crate) mod path;
@@ -256,6 +257,10 @@ async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request:
         Route::Metrics(resource) => metrics::answer(&server.monitor, objects, resource, request).await,
         Route::Own(rest) => skein_api::answer(server, caller, &rest, request).await,
         Route::Resource(resource) => match (request.method().clone(), resource.subresource.as_deref()) {
+            (Method::GET, None) if local_pods::is_requested(&resource, request.uri().query()) => {
+                let query = Query::parse(request.uri().query());
+                local_pods::answer(&server.access, &resource, query).await
+            }
             (Method::GET, Some("log")) => pod_streams::log(&server.access, &resource, request).await,
             (Method::GET | Method::POST, Some("exec" | "attach")) => {
                 pod_streams::exec_or_attach(&server.access, &resource, request).await

@@ -164,6 +164,9 @@ pub const DISARM: Duration = ms(5_000);
 pub const PATH_ROUND: Stretched = Stretched(ms(1_000));
 /// In a large cluster, a round of path probes takes this long per node.
 pub const PATH_PROBE_SPACING: Duration = ms(20);
+/// How long a starting node waits for a quorum before it runs some pods without one. Longer than [`REFUSED`], so that a
+/// removed node finds out first.
+pub const START_WITHOUT_QUORUM: Stretched = Stretched(ms(9_000));
 /// How long `/readyz` waits for a quorum.
 pub const READINESS: Stretched = Stretched(ms(2_000));
 /// Interval at which a node checks whether it has been removed.

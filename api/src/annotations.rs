@@ -10,6 +10,8 @@ pub const REBALANCE: &str = "skein.dev/rebalance";
 pub const ROLLBACK: &str = "skein.dev/rollback-on-failure";
 /// `"false"` exempts pods from the longer wait for their node, and `"true"` gives it to any pod.
 pub const FAILOVER_DELAY: &str = "skein.dev/failover-delay";
+/// `"false"` on a pod or its Node makes the pod wait for a quorum after a reboot.
+pub const START_WITHOUT_QUORUM: &str = "skein.dev/start-without-quorum";
 /// The condition of a Deployment whose rollout is about to be rolled back (`Unknown`), or has been (`True`).
 pub const ROLLED_BACK: &str = "RolledBack";
 

@@ -3,6 +3,7 @@
 //! Turns failures into error messages. It does not depend on any command.
 
 pub mod kubeconfig;
+mod local_reads;
 mod remote;
 
 use std::io::ErrorKind;
@@ -23,6 +24,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
+use local_reads::LocalReads;
 use remote::Remote;
 
 /// The number of retries while the agent is starting, and their interval.
@@ -89,7 +91,10 @@ pub type Body = BoxBody<Bytes, std::io::Error>;
 
 /// A client of one cluster.
 #[derive(Debug, Clone)]
-pub struct Client(Transport);
+pub struct Client {
+    transport: Transport,
+    local_reads: Option<LocalReads>,
+}
 
 #[derive(Debug, Clone)]
 enum Transport {
@@ -137,20 +142,18 @@ fn broken(error: hyper::Error) -> ClientError {
 
 impl Client {
     pub fn local(socket: PathBuf) -> Client {
-        Client(Transport::Socket(socket))
+        Client { transport: Transport::Socket(socket), local_reads: None }
     }
 
     pub fn remote(context: Result<kubeconfig::Context, String>) -> Client {
-        Client(
-            context.map_or_else(Transport::Unusable, |context| {
-                Transport::Remote(Arc::new(Remote::new(context)))
-            }),
-        )
+        let transport = context
+            .map_or_else(Transport::Unusable, |context| Transport::Remote(Arc::new(Remote::new(context))));
+        Client { transport, local_reads: None }
     }
 
     /// The agent's socket, unless the client uses a kubeconfig.
     pub fn socket(&self) -> Option<&Path> {
-        match &self.0 {
+        match &self.transport {
             Transport::Socket(path) => Some(path),
             _ => None,
         }
@@ -163,7 +166,7 @@ impl Client {
 
     /// The kubeconfig's context, if the client uses one.
     pub fn context(&self) -> Option<&kubeconfig::Context> {
-        match &self.0 {
+        match &self.transport {
             Transport::Remote(remote) => Some(&remote.context),
             _ => None,
         }
@@ -176,7 +179,7 @@ impl Client {
 
     /// Adds the remedy to an authentication or authorization error.
     fn with_remedy(&self, code: u16, message: String) -> String {
-        match (&self.0, code) {
+        match (&self.transport, code) {
             (Transport::Remote(remote), 401) => format!(
                 "{message}: the credential in the {} is invalid, expired or revoked; ask an administrator for a new kubeconfig",
                 remote.context.title
@@ -192,7 +195,7 @@ impl Client {
 
     /// Sends a request; the response body is still to be read. An error status is returned as an error.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
-        let response = match &self.0 {
+        let response = match &self.transport {
             Transport::Socket(path) => send_to_socket(path, request).await?,
             Transport::Remote(remote) => Box::pin(remote.send(request)).await?,
             Transport::Unusable(why) => return Err(ClientError::Unreachable(why.clone())),
@@ -281,7 +284,10 @@ impl Client {
     }
 
     pub async fn get(&self, path: &str) -> Result<Value, ClientError> {
-        Ok(self.ask(Method::GET, path, "application/json", Vec::new()).await?.value)
+        match self.ask(Method::GET, &self.read_path(path), "application/json", Vec::new()).await {
+            Ok(response) => Ok(response.value),
+            Err(error) => Box::pin(self.retry_locally(path, error)).await,
+        }
     }
 
     /// A GET with a typed response.

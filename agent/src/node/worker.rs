@@ -8,6 +8,7 @@ mod environment;
 mod fields;
 pub(crate) mod host_ports;
 mod limits;
+mod lost;
 pub(crate) mod plan;
 pub(crate) mod pod_task;
 mod pressure;
@@ -21,8 +22,10 @@ pub(crate) mod spec;
 pub(crate) mod status;
 mod tokens;
 mod volumes;
+mod without_quorum;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 
 use api::kinds::Kind;
@@ -49,6 +52,7 @@ use crate::node::worker::addresses::Addresses;
 use crate::objects::Objects;
 use crate::store::shared_object;
 use shared::Shared;
+use without_quorum::Situation;
 
 /// The kind of pods.
 pub fn pods() -> &'static Kind {
@@ -78,9 +82,8 @@ struct Worker {
 
 /// Runs the node's pods until the process ends.
 pub async fn run(host: Arc<PodHost>, mut events: Events) {
-    let cluster = &host.cluster;
     let shared = Arc::new(Shared::default());
-    let mut worker = Worker {
+    let worker = Worker {
         cluster: host.cluster.clone(),
         host: host.clone(),
         shared: shared.clone(),
@@ -88,15 +91,9 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
         tasks: BTreeMap::new(),
     };
     let mut fencing = host.fencing.state.subscribe();
-    let mut changes = cluster.store.subscribe().kinds(&[Pod::KIND]).key(worker.node_key());
     let mut shutdown = host.lifecycle.shutdown.subscribe();
-    // A replica that has not caught up yet would show outdated pods, so wait for a linearizable read.
-    // A removed node never gets one, and only has to stop its pods.
-    while cluster.store.linearizable().await.is_none() && !host.lifecycle.is_removed() {}
-    let mut seen = worker.begin().await;
-    if cluster.config.evicts_for_storage {
-        spawn(pressure::run(cluster.clone(), host.runtime.clone(), shared.clone()));
-    }
+
+    let mut following = pin!(worker.run());
     loop {
         tokio::select! {
             event = events.recv() => match event {
@@ -105,23 +102,84 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
             },
             _ = shutdown.changed() => shared.wake_all(),
             _ = fencing.changed() => shared.wake_all(),
-            changed = changes.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                seen = worker.follow(&changes.view(), seen);
-            }
+            () = &mut following => return,
         }
     }
 }
 
 impl Worker {
+    /// Keeps one task for each pod, until the store stops.
+    async fn run(mut self) {
+        let mut changes = self.cluster.store.subscribe().kinds(&[Pod::KIND]).key(self.node_key());
+        self.wait_for_quorum().await;
+
+        self.shared.confirm();
+        let mut seen = self.begin().await;
+        if self.cluster.config.evicts_for_storage {
+            spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
+        }
+
+        while changes.changed().await.is_ok() {
+            seen = self.follow(&changes.view(), seen);
+        }
+    }
+
+    /// A replica that has not caught up yet shows outdated pods, so most of them wait for a linearizable read.
+    /// A removed node never gets one, and only has to stop its pods.
+    async fn wait_for_quorum(&mut self) {
+        let cluster = self.cluster.clone();
+        let began = clock::millis();
+        let mut loaded = None;
+
+        while cluster.store.linearizable().await.is_none() && !self.host.lifecycle.is_removed() {
+            let Some(view) = cluster.store.local_now() else { continue };
+            let situation = Situation {
+                waited_ms: clock::millis().saturating_sub(began),
+                has_leader: cluster.store.leader().is_some(),
+                is_membership_disputed: cluster.roster.get(cluster.me()).is_none()
+                    || cluster.mesh.is_refused()
+                    || !cluster.mesh.unknown_nodes().is_empty(),
+            };
+
+            if situation.allows_start() && loaded != Some(view.revision()) {
+                self.load_unconfirmed(&view).await;
+                loaded = Some(view.revision());
+            }
+        }
+    }
+
+    /// Starts tasks for the pods that may run without a quorum. The others get none, so nothing starts or removes them.
+    async fn load_unconfirmed(&mut self, view: &View) {
+        // A pod that the runtime lacks may have been removed by a change that this state does not show.
+        let states = self.host.runtime.pods().await.into_iter();
+        let present: BTreeSet<PodUid> =
+            states.filter(|state| !state.released).map(|state| state.spec.uid).collect();
+        let mut own = self.own(view);
+        own.retain(|uid, _| present.contains(uid));
+        self.keep_addresses(view, &own);
+
+        let mut wanted = BTreeMap::new();
+        for (uid, pod) in own {
+            if !self.tasks.contains_key(&uid)
+                && let Err(reason) = without_quorum::check(view, &pod)
+            {
+                info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
+            } else {
+                wanted.insert(uid, pod);
+            }
+        }
+
+        info!(pods = wanted.len(), "no quorum: running the pods that cannot have been replaced");
+        self.load(view, wanted);
+    }
+
     /// Starts tasks for all pods: those assigned to this node and those that the runtime still has.
     async fn begin(&mut self) -> Revision {
         let view = self.cluster.store.view();
-        self.keep_addresses(&view);
+        let own = self.own(&view);
+        self.keep_addresses(&view, &own);
         // Assigned pods come first: a task that starts without an object removes its pod.
-        self.load_all(&view);
+        self.load(&view, own);
         for state in self.host.runtime.pods().await {
             let uid = state.spec.uid;
             if !self.tasks.contains_key(&uid) {
@@ -141,11 +199,11 @@ impl Worker {
     }
 
     /// Restores the pods' addresses from the store, because a reboot clears the allocations.
-    fn keep_addresses(&self, view: &View) {
+    fn keep_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
         let (networks, machine) = (Networks::in_view(view), self.cluster.identity.member.block);
-        for (uid, pod) in self.own(view) {
-            let stays = !pod.is_deleting() && !fields::has_ended(&pod);
-            if let Ok(address) = Pod::of(&pod).status().pod_ip().parse()
+        for (uid, pod) in pods {
+            let stays = !pod.is_deleting() && !fields::has_ended(pod);
+            if let Ok(address) = Pod::of(pod).status().pod_ip().parse()
                 && stays
                 && let Some(block) = networks.of_address(address).and_then(|network| network.block(machine))
             {
@@ -154,8 +212,8 @@ impl Worker {
         }
     }
 
-    fn load_all(&mut self, view: &View) {
-        let wanted = self.own(view);
+    /// Gives each wanted pod to its task. The other tasks remove their pods.
+    fn load(&mut self, view: &View, wanted: BTreeMap<PodUid, Object>) {
         let gone: Vec<PodUid> = self.tasks.keys().filter(|uid| !wanted.contains_key(uid)).cloned().collect();
         // Without the history, any of them may have been deleted while this node was unreachable.
         for uid in gone {
@@ -172,7 +230,7 @@ impl Worker {
     fn follow(&mut self, view: &View, since: Revision) -> Revision {
         let prefix = keys::prefix(Pod::KIND, None);
         let Ok(changes) = view.changes(since) else {
-            self.load_all(view);
+            self.load(view, self.own(view));
             return view.revision();
         };
         let node = self.node_key();

@@ -150,6 +150,8 @@ fn begin_run(pod: &mut Object, seconds: Option<u64>) {
     note(pod, RUN, Some(next));
     if matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed) {
         Pod::edit(pod).status().phase().set(PodPhase::Pending);
+        Pod::edit(pod).status().reason().remove();
+        Pod::edit(pod).status().message().remove();
     }
 }
 

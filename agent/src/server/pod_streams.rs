@@ -60,8 +60,18 @@ pub(crate) async fn place(
 
 /// Finds a pod without selecting a container.
 async fn find(objects: &Objects, namespace: &str, name: &str) -> Result<(Object, Place), ApiError> {
+    find_in(objects, namespace, name, Freshness::Linearizable).await
+}
+
+/// Like [`find`], in a state of the given freshness.
+async fn find_in(
+    objects: &Objects,
+    namespace: &str,
+    name: &str,
+    freshness: Freshness,
+) -> Result<(Object, Place), ApiError> {
     let target = Target { kind: pods(), namespace, name };
-    let pod = objects.get(target, Freshness::Linearizable).await?;
+    let pod = objects.get(target, freshness).await?;
     let node = pod.text("/spec/nodeName").to_string();
     if node.is_empty() {
         return Err(ApiError::BadRequest(format!("pod {name} does not have a host assigned")));

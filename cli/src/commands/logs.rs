@@ -103,6 +103,8 @@ impl Logs {
         if self.deleted {
             return deleted::run(&self, client).await;
         }
+
+        let client = &client.with_local_fallback();
         match (self.existing(client).await, &self.pod) {
             // For Docker, -n is the number of lines.
             (

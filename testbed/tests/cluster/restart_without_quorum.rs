@@ -1,12 +1,14 @@
-//! What a node serves when it restarts without a quorum.
+//! What a node serves and runs when it restarts without a quorum.
 
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
+use testbed::Kind;
 
+use crate::backups::{expect, sh};
 use crate::disk::{MAPS, leader};
-use crate::world::World;
+use crate::world::{World, app};
 
 #[test]
 fn a_restarted_node_with_an_uncommitted_log_tail_serves_committed_state() {
@@ -55,4 +57,83 @@ fn a_restarted_node_with_an_uncommitted_log_tail_serves_committed_state() {
     assert!(ask("").contains(" 503 "), "who asks for the newest is not served");
     others().for_each(|index| signal(index, "-CONT"));
     world.until("with the others it is sure again", || !ask("?resourceVersion=0").contains("no quorum"));
+}
+
+/// Starts workloads on the second node. Each appends a line to the file of its name in /srv whenever it starts.
+fn start_workloads(world: &World) {
+    let script = |name: &str| format!("echo started; echo >>/srv/{name}; exec httpd -f -p 8080 -h /www");
+    sh(world, 0, "skein create secret generic key --from-literal=KEY=value");
+
+    for (kind, name) in [("DaemonSet", "daemon"), ("DaemonSet", "secret"), ("Deployment", "replica")] {
+        let mut workload = app(name, 1);
+        workload["kind"] = json!(kind);
+        workload["spec"].as_object_mut().unwrap().remove("replicas");
+
+        let spec = &mut workload["spec"]["template"]["spec"];
+        spec["nodeSelector"] = json!({"kubernetes.io/hostname": "host2"});
+        spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+
+        let container = &mut spec["containers"][0];
+        container["command"][2] = json!(script(name));
+        container["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+        if name == "secret" {
+            container["envFrom"] = json!([{"secretRef": {"name": "key", "optional": true}}]);
+        }
+        world.apply(0, &workload);
+    }
+
+    for (name, flags) in
+        [("always", "-p 8081:8080"), ("movable", "--reschedule"), ("volume", "-v data:/data")]
+    {
+        let run = format!("skein run -d --name {name} --restart always -v /srv:/srv {flags} small:1");
+        sh(world, 1, &format!("{run} sh -c '{}'", script(name)));
+    }
+}
+
+#[test]
+fn a_node_that_reboots_without_a_quorum_starts_only_what_cannot_run_elsewhere() {
+    const STARTING: [&str; 2] = ["daemon", "always"];
+    const WAITING: [&str; 4] = ["secret", "replica", "movable", "volume"];
+
+    let world = World::of(2, "no-quorum");
+    let node = world.host(1);
+    let starts = |name: &str| std::fs::read(node.srv_path().join(name)).unwrap_or_default().len();
+    let all_run = |restarts: usize| {
+        let pods = world.api(1).get("/api/v1/namespaces/default/pods").unwrap_or_default();
+        let statuses =
+            pods["items"].as_array().into_iter().flatten().map(|pod| &pod["status"]["containerStatuses"][0]);
+        let running = statuses.filter(|status| status["ready"] == true && status["restartCount"] == restarts);
+
+        running.count() == 6 && STARTING.iter().chain(&WAITING).all(|name| starts(name) == restarts + 1)
+    };
+    start_workloads(&world);
+    world.until("all pods run", || all_run(0));
+    let daemon = world.pods(1, "daemon").remove(0);
+
+    world.host(0).kill(Kind::Silent).unwrap();
+    expect(&world, 1, "skein logs always", 0, "started");
+
+    node.kill(Kind::Silent).unwrap();
+    node.boot().unwrap();
+    node.start_agent().unwrap();
+    world.until("the node's own pods start", || STARTING.map(starts) == [2; 2]);
+    world.until("the published port answers", || {
+        world.http(&format!("{}:8081", node.address())).is_some_and(|response| response.contains("hello"))
+    });
+
+    // Each command waits for a quorum first, so they run together.
+    let commands =
+        format!("skein logs {daemon} & skein ps -a --format '{{{{.Names}}}} {{{{.State}}}}'; wait");
+    let shown = sh(&world, 1, &commands);
+    for text in ["started", "always running", "movable exited", "volume exited", "cannot reach a quorum"] {
+        assert!(shown.contains(text), "{text}: {shown}");
+    }
+    world.until("the status says what runs", || {
+        world.status(1).is_some_and(|status| status["advice"].to_string().contains("a rebooted node starts"))
+    });
+    assert_eq!(WAITING.map(starts), [1; 4]);
+
+    world.host(0).boot().unwrap();
+    world.host(0).start_agent().unwrap();
+    world.until("the others start, and all are reported with one restart", || all_run(1));
 }

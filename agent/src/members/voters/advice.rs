@@ -52,9 +52,10 @@ impl Votes<'_> {
         if let Some(set) = self.sets().find(|set| self.up(set) * 2 <= set.len()) {
             let during = if is_changing { " during a change of voters" } else { "" };
             return Some(format!(
-                "{} of {} voters are reachable{during}, which is not a quorum: writes fail, but pods keep \
-                 running. Start the other voters; if they are permanently lost, run 'skein cluster recover' \
-                 for instructions",
+                "{} of {} voters are reachable{during}, which is not a quorum: writes fail and fenced pods \
+                 pause. Other running pods continue, but a rebooted node starts at most its DaemonSet pods and the \
+                 containers that cannot move. Start or reconnect the other voters; if they are permanently lost and \
+                 no other node shows a leader, run 'skein cluster recover' for instructions",
                 self.up(set),
                 set.len()
             ));

@@ -35,7 +35,7 @@ use super::probing;
 use super::shared::Shared;
 use super::status::{self, Reason, Waiting};
 use super::tokens::PodTokens;
-use super::{claims, spec};
+use super::{claims, lost, spec};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
@@ -198,8 +198,10 @@ impl PodTask {
             let exceeded = self.take_eviction(pod.as_ref()).await.map(|message| ("Evicted", message));
             let late =
                 deadline.filter(|at| *at <= facts.now).map(|_| ("DeadlineExceeded", DEADLINE_MESSAGE.into()));
+            let is_lost = pod.as_ref().is_some_and(|pod| lost::would_run_again(pod, state.as_ref()));
+            let lost = is_lost.then(|| (lost::REASON, lost::MESSAGE.into()));
             if let Some(pod) = pod.as_ref().filter(|pod| !plan::is_terminal(pod))
-                && let Some((reason, message)) = exceeded.or(late)
+                && let Some((reason, message)) = lost.or(exceeded).or(late)
             {
                 self.fail(pod, reason, &message).await;
                 continue;

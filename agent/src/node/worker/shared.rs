@@ -1,6 +1,7 @@
 //! State shared by the worker and its pod tasks: a way to wake each task, and the pods that were replaced.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use runtime::ids::PodUid;
@@ -14,9 +15,19 @@ pub struct Shared {
     /// The messages of evictions that the pods' tasks have yet to carry out.
     evictions: Mutex<HashMap<PodUid, String>>,
     pub replaced: Replaced,
+    is_confirmed: AtomicBool,
 }
 
 impl Shared {
+    /// Whether the worker's wait for a quorum after the agent's start is over.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
+    }
+
+    pub fn confirm(&self) {
+        self.is_confirmed.store(true, Ordering::Release);
+    }
+
     fn wakes(&self) -> MutexGuard<'_, HashMap<PodUid, Arc<Notify>>> {
         self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -2,6 +2,7 @@
 //! [`super::plan`].
 
 mod docker_style;
+pub(crate) mod unreported;
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 use super::fields::{first_container, has_ended, is_sidecar, non_empty, reported};
 use super::plan::{self, init_policy, is_terminal, restarts};
 use super::probes::Probes;
-use super::readiness_gates;
+use super::{lost, readiness_gates};
 pub use docker_style::has_not_run;
 
 /// Why a container is not running. The status shows the variant's name.
@@ -205,6 +206,11 @@ fn container(
         edit.image_id()
             .set_if_present(containers::image(pod).filter(|_| first_container(pod).name() == name));
         edit.container_id().set_or_omit(old.container_id());
+        if failure_reason(pod) == Some(lost::REASON)
+            && let Some(state) = without_record(old, seen.now)
+        {
+            edit.state().set_json(state);
+        }
         return status;
     };
     edit.image_id().set(&state.image.to_string());
@@ -252,6 +258,21 @@ fn terminated(exit: &Exit) -> Value {
     edit.terminated().signal().set_if_present(exit.signal.map(i64::from));
     edit.terminated().message().set_or_omit(&exit.message);
     state
+}
+
+/// The final state of a container that this node has no record of. `None` if it had not started.
+fn without_record(reported: Reported<'_>, now: Timestamp) -> Option<Value> {
+    let state = reported.state();
+    if state.terminated().exists() {
+        return Some(state.json().clone());
+    }
+
+    state.running().exists().then(|| {
+        json!({"terminated": {
+            "exitCode": 137, "reason": lost::REASON,
+            "startedAt": state.running().started_at().as_str(), "finishedAt": duration::rfc3339(now),
+        }})
+    })
 }
 
 fn exit_code(status: &Value) -> Option<i64> {

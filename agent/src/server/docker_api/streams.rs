@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
+use crate::objects::Freshness;
 use crate::server::http::{self, Answer};
 use crate::server::pod_streams::sessions::{self, Session};
 use crate::server::pod_streams::{logs, place};
@@ -203,8 +204,17 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
     if containers::lifecycle::status(pod).container_id().is_empty() {
         return Ok(answer);
     }
-    let session =
-        logs::begin(&call.server.access, NAMESPACE, pod.name(), None, selection, call.time("until")?).await?;
+    // The container was just looked up, with a quorum if there is one.
+    let session = logs::begin(
+        &call.server.access,
+        NAMESPACE,
+        pod.name(),
+        None,
+        selection,
+        call.time("until")?,
+        Freshness::Any,
+    )
+    .await?;
     clock::spawn(async move {
         client.relay(session, &Terminal::default()).await;
     });
@@ -221,8 +231,10 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
     let (call, pod) = (call.clone(), pod.clone());
     clock::spawn(async move {
         let access = &call.server.access;
-        let log =
-            async |since| logs::begin(access, NAMESPACE, pod.name(), None, selection(since), None).await;
+        let log = async |since| {
+            logs::begin(access, NAMESPACE, pod.name(), None, selection(since), None, Freshness::Linearizable)
+                .await
+        };
         if call.is_set("logs")
             && let Ok(session) = log(None).await
         {

@@ -15,6 +15,7 @@ use super::{files, find, logs, place};
 use crate::clock::spawn;
 use crate::mesh::wire::{self, ExecFrame, FileAction, SessionMode};
 use crate::server::http::{self, Answer, Reply};
+use crate::server::local_pods;
 use crate::server::path::Query;
 use crate::server::pod_streams::PodAccess;
 
@@ -74,8 +75,17 @@ pub(crate) async fn log(
     let until = query.get("untilTime").map(str::parse).transpose();
     let until =
         until.map_err(|_| ApiError::BadRequest("untilTime must be a time in RFC 3339 format".into()))?;
-    let session =
-        logs::begin(access, namespace, name, query.get("container"), logs::selection(&query)?, until).await?;
+    let freshness = local_pods::freshness(&query);
+    let session = logs::begin(
+        access,
+        namespace,
+        name,
+        query.get("container"),
+        logs::selection(&query)?,
+        until,
+        freshness,
+    )
+    .await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
 

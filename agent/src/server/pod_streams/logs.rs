@@ -15,11 +15,13 @@ use tokio::sync::mpsc;
 
 use super::client::{Client, Negotiated};
 use super::sessions::{self, Session};
-use super::{Place, check, choose, find, node_of, place};
+use super::{Place, check, choose, find_in, node_of};
 use crate::clock::spawn;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, ExecFrame, LogRequest, LogSelection, Response, SessionMode};
+use crate::objects::Freshness;
 use crate::server::http::{self, Answer, Reply};
+use crate::server::local_pods;
 use crate::server::path::{Query, Resource};
 use crate::server::pod_streams::PodAccess;
 
@@ -38,7 +40,8 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
     let query = Query::parse(request.uri().query());
     let (namespace, name) =
         (resource.namespace.as_deref().unwrap_or(""), resource.name.as_deref().unwrap_or(""));
-    let place = place(&access.objects, namespace, name, query.get("container")).await?;
+    let (pod, place) = find_in(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
+    let place = Place { container: choose(&pod, query.get("container"))?, ..place };
     let is_websocket =
         request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let negotiated = is_websocket.then(|| Negotiated::of(&request, &["binary.k8s.io"], &[])).transpose()?;
@@ -95,8 +98,9 @@ pub(crate) async fn begin(
     container: Option<&str>,
     selection: LogSelection,
     until: Option<jiff::Timestamp>,
+    freshness: Freshness,
 ) -> Result<Session, ApiError> {
-    let (pod, place) = find(&access.objects, namespace, name).await?;
+    let (pod, place) = find_in(&access.objects, namespace, name, freshness).await?;
     if !sessions::has_container_modes(access, &place) {
         return Err(ApiError::NoSuchPath);
     }

@@ -67,6 +67,11 @@ pub async fn show(
 
 /// The `Config` of an image; empty if it is unavailable.
 pub async fn image_of(client: &Client, key: &str) -> Value {
+    // Describing an image needs a quorum.
+    if client.reads_locally() {
+        return Value::Null;
+    }
+
     match tokio::time::timeout(TIMEOUT, images::described_by(client, key)).await {
         Ok(Ok(mut image)) => image["Config"].take(),
         _ => Value::Null,

@@ -61,6 +61,7 @@ pub struct Ps {
 
 impl Ps {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let client = &client.with_local_fallback();
         let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
         let list = client.get(&resources::kind("pods")?.path(namespace)).await?;
         let now = ::agent::clock::wall();

@@ -46,7 +46,7 @@ impl Source {
         let needs_frames = logs.split_streams || logs.until.is_some();
         if needs_frames || api::containers::is(pod, api::containers::CONTAINER) {
             let path = format!("/skein/v1/logs/{}/{}?{query}", escape(namespace), escape(pod.name()));
-            match client.upgrade(&path, "skein-exec").await {
+            match client.upgrade(&client.read_path(&path), "skein-exec").await {
                 Ok(session) => {
                     return Ok(Source::Frames { session, splits: logs.split_streams, is_complete: false });
                 }
@@ -61,7 +61,7 @@ impl Source {
         }
         let place = resources::path(resources::kind("pods")?, namespace, pod.name());
         Ok(Source::Merged {
-            body: client.stream(&format!("{place}/log?{query}"), "*/*").await?,
+            body: client.stream(&client.read_path(&format!("{place}/log?{query}")), "*/*").await?,
             is_complete: false,
         })
     }

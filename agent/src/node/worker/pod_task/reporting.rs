@@ -63,6 +63,11 @@ impl PodTask {
 
     /// Writes the status if it has changed.
     pub(super) async fn report(&mut self, pod: &Object, state: Option<&PodState>) {
+        // Each write would hold up the next step until it times out. The worker wakes this task when it has a quorum.
+        if !self.shared.is_confirmed() {
+            return;
+        }
+
         // A pod that was terminated externally is reported until its containers have stopped.
         let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
         if has_ended(pod) && status::shows_all_terminated(pod, containers) {

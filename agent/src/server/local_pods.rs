@@ -1,0 +1,61 @@
+//! Reads of pods with `local=true`, which need no quorum: the last known objects, with the actual state of this
+//! node's containers.
+
+use api::Object;
+use api::typed::Pod;
+use runtime::ids::PodUid;
+use serde_json::json;
+
+use super::http::{self, Reply};
+use super::path::{Query, Resource};
+use super::pod_streams::PodAccess;
+use super::resources;
+use crate::clock;
+use crate::node::worker::status::unreported;
+use crate::objects::Freshness;
+use crate::objects::list::PageReader;
+
+const PARAMETER: &str = "local";
+
+/// A watch is authorized by another verb, so it is never answered here.
+pub fn is_requested(resource: &Resource, query: Option<&str>) -> bool {
+    if resource.kind != Pod::KIND {
+        return false;
+    }
+
+    let query = Query::parse(query);
+    query.is_true(PARAMETER) && !query.is_true("watch")
+}
+
+/// The state in which a request for a log looks up its pod.
+pub fn freshness(query: &Query) -> Freshness {
+    if query.is_true(PARAMETER) { Freshness::Any } else { Freshness::Linearizable }
+}
+
+pub async fn answer(access: &PodAccess, resource: &Resource, query: Query) -> Reply {
+    let objects = &access.objects;
+    if let Some(name) = &resource.name {
+        let pod = objects.get(resources::target(resource, name), Freshness::Any).await?;
+        return Ok(http::json(200, &corrected(access, pod).await.0));
+    }
+
+    let selection = resources::selection(objects, resource, &query).await?;
+    let view = objects.view(Freshness::Any).await?;
+    let pods = PageReader::begin(view, selection, 0, None)?.rest().await?;
+
+    let mut items = Vec::new();
+    for pod in pods {
+        items.push(corrected(access, pod).await.0);
+    }
+    Ok(http::json(200, &json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": items})))
+}
+
+async fn corrected(access: &PodAccess, pod: Object) -> Object {
+    if Pod::of(&pod).spec().node_name() != access.cluster.name() {
+        return pod;
+    }
+    let Ok(uid) = PodUid::new(pod.uid()) else { return pod };
+
+    let records = access.runtime.pod(&uid).await.map(|state| state.containers).unwrap_or_default();
+    unreported::corrected(&pod, &records, clock::wall())
+}

@@ -18,6 +18,7 @@ pub(crate) mod leader_requests;
 pub(crate) mod lifecycle;
 pub(crate) mod liveness;
 pub mod membership;
+pub(crate) mod node_settings;
 pub(crate) mod probe;
 pub(crate) mod reach;
 pub(crate) mod removal;

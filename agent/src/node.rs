@@ -40,6 +40,7 @@ use crate::identity::roster;
 use crate::members::clock_check::CLOCK_SUSPECT;
 use crate::members::join;
 use crate::members::lifecycle::{Lifecycle, Stage};
+use crate::members::node_settings::MEASURED_RESOURCES;
 use crate::node::fabric::FabricHandle;
 use crate::node::fabric::paths::Paths;
 use crate::node::ingress::ports::{IngressState, Listening};
@@ -367,7 +368,7 @@ pub fn cpus() -> i64 {
 /// Resources that the node does not measure are an administrator's, and stay. All capacity is allocatable.
 fn set_capacity(node: &mut Object, mut capacity: Value) {
     for (name, amount) in Node::of(node).status().capacity().iter() {
-        if !matches!(name, "cpu" | "memory" | "pods" | "ephemeral-storage") {
+        if !MEASURED_RESOURCES.contains(&name) {
             capacity[name] = amount.into();
         }
     }

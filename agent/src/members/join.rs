@@ -18,6 +18,7 @@ use crate::identity::roster;
 use crate::identity::roster::{Member, TOKENS, TokenRecord, in_view};
 use crate::keyring::data_keys::KeyAccess;
 use crate::keyring::signing::{self, SignError};
+use crate::members::node_settings::{self, NodeSettings};
 use crate::mesh::wire::{JoinAnswer, JoinRequest};
 use crate::store::{Store, TransactError, TransactionBuilder, decode_object};
 use crate::timing;
@@ -300,6 +301,9 @@ pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transa
         .map(Object::without_resource_version);
     let new = || {
         let mut node = new_node(member, network);
+        if let Some(settings) = NodeSettings::saved(view, &member.name) {
+            settings.apply(&mut node);
+        }
         // Older agents run only on amd64 and do not label their nodes.
         if view.version() < raft_store::version::PLATFORMS {
             ARCHITECTURE_LABELS.iter().for_each(|label| node.set_label(label, "amd64"));
@@ -318,6 +322,7 @@ pub fn joining_of(member: &Member, node: &Object) -> Transaction {
         .put(&member_key, serde_json::to_vec(member).unwrap_or_default())
         .put(&block_key, &member.name)
         .put(&node_key, node.to_vec())
+        .delete(&node_settings::key(&member.name))
         .build()
 }
 

@@ -1,7 +1,7 @@
 //! `skein cluster restore`: creates a cluster from a backup, on a machine that is not in one.
 //!
 //! The old members, address blocks, Nodes, tokens, credentials and keyring are dropped. The cluster gets a new ID and CA,
-//! so the old nodes cannot mistake it for theirs.
+//! so the old nodes cannot mistake it for theirs. The Nodes' settings are kept for the nodes that take their names.
 
 use std::path::Path;
 
@@ -20,8 +20,9 @@ use crate::identity::stores::Stores;
 use crate::identity::{self, Identity, IdentityError};
 use crate::keyring::{self, Ring};
 use crate::members::join;
+use crate::members::node_settings::{self, NodeSettings};
 use crate::recovery::AUDIT;
-use crate::store::TransactionBuilder;
+use crate::store::{TransactionBuilder, decode_object};
 
 /// A backup cannot be restored. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -100,11 +101,26 @@ fn changes(view: &View, own: &Member, from: &str) -> Transaction {
             plan = plan.delete(&String::from_utf8_lossy(entry.key()));
         }
     }
+
+    // The backed-up cluster may itself have been restored, and still have been waiting for this node.
+    let mut own_settings = NodeSettings::saved(view, &own.name).unwrap_or_default();
+    for node in view.prefix(nodes.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()) {
+        let settings = NodeSettings::of(&node);
+        if node.name() == own.name {
+            own_settings = settings;
+        } else {
+            plan = plan.put(&node_settings::key(node.name()), json!(settings).to_string());
+        }
+    }
+
+    let mut own_node = join::new_node(own, &identity::stored_network(view));
+    own_settings.apply(&mut own_node);
+
     let audit = json!({"from": "backup", "cluster": from, "at": api::duration::rfc3339(clock::wall())});
     let mut transaction = plan.put(&format!("{AUDIT}0"), audit.to_string()).build();
     // The last operation on a key wins. A node of this name in the backup had a different pod address range,
     // and may have been drained.
-    transaction.ops.extend(join::joining_of(own, &join::new_node(own, &identity::stored_network(view))).ops);
+    transaction.ops.extend(join::joining_of(own, &own_node).ops);
     transaction
 }
 
@@ -115,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_member_inherits_nothing_from_an_old_node_of_the_same_name() {
+    fn the_first_member_inherits_neither_the_address_range_nor_the_cordon_of_its_name() {
         let member = |block: u16| -> Member {
             let text = json!({"name": "host1", "id": 7, "key": "", "address": "10.0.0.1:7443", "api_port": 6443, "block": block});
             serde_json::from_value(text).unwrap()

@@ -4,6 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
+use crate::backups::{destroy, sh};
 use crate::disk::{self, STORE, with_small_disks};
 use crate::world::{World, app, pod};
 
@@ -336,4 +337,52 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
             world.status(index).is_some_and(|status| status["epoch"] == 1 && status["leader"] == "host2")
         })
     });
+}
+
+#[test]
+fn a_restore_keeps_the_settings_of_nodes_and_runs_no_pod_twice() {
+    const NODES: [&str; 2] = ["host1", "host2"];
+
+    let world = World::of(2, "restored");
+    let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once"}, "spec": {
+        "backoffLimit": 0,
+        "template": {"metadata": {"labels": {"app": "once"}}, "spec": pod("", "sleep 600", "Never")["spec"]},
+    }});
+    job["spec"]["template"]["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &job);
+    sh(&world, 1, "skein run -d --name manual small:1 sleep 600");
+    world.until("the Job runs", || world.running(0, "once") == ["host1"]);
+
+    let taints = json!([{"key": "dedicated", "effect": "PreferNoSchedule"}]);
+    for name in NODES {
+        let settings = json!({"metadata": {"labels": {"rack": name}}, "spec": {"taints": taints}});
+        let resources = json!({"status": {"capacity": {"example.com/gpu": "2"}}});
+        world.api(0).merge(&format!("/api/v1/nodes/{name}"), &settings).unwrap();
+        world.api(0).merge(&format!("/api/v1/nodes/{name}/status"), &resources).unwrap();
+    }
+
+    sh(&world, 0, "skein cluster backup /srv/state");
+    destroy(&world, 0..2);
+    sh(&world, 0, "skein cluster restore /srv/state && skein image load /srv/small.tar");
+    world.join(0, 1);
+
+    for name in NODES {
+        world.until("the node has its settings", || {
+            let node = world.get(0, "node", name);
+            node["metadata"]["labels"]["rack"] == name
+                && node["spec"]["taints"][0] == taints[0]
+                && node["status"]["allocatable"]["example.com/gpu"] == "2"
+        });
+    }
+
+    world.until("the Job has failed", || world.get(0, "job", "once")["status"]["failed"] == 1);
+    world.until("the container has exited", || world.phase(0, "manual") == "Failed");
+    for pod in world.get_list(0, "pods") {
+        let status = &pod["status"]["containerStatuses"][0];
+        assert_eq!(status["restartCount"], 0, "{pod}");
+        assert_eq!(status["state"]["terminated"]["reason"], "ContainerStatusUnknown", "{pod}");
+    }
+
+    sh(&world, 0, "skein start manual");
+    world.until("the container runs on request", || world.phase(0, "manual") == "Running");
 }

@@ -118,7 +118,8 @@ pub(crate) async fn check_cluster(
     if let Some((_, own)) = found.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
         if revision == 0 {
             let why = "this node reaches no majority of the voters, so nothing can be changed through it: start the nodes that do not respond, or see 'skein cluster status'";
-            own.insert(0, Finding::of("quorum", Err(why.into())));
+            let why = cluster.store.disk_read_error().unwrap_or_else(|| why.into());
+            own.insert(0, Finding::of("quorum", Err(why)));
         }
         own.extend(images(cluster));
         own.extend(tenants::examine(&cluster.store.view()));

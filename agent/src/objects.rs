@@ -148,10 +148,11 @@ impl Objects {
     pub async fn view(&self, freshness: Freshness) -> Result<View, ApiError> {
         match freshness {
             Freshness::Any => self.store.local().await.ok_or_else(no_leader),
-            Freshness::Linearizable => self.store.linearizable().await.ok_or_else(|| {
-                // With full disks, even a newly elected leader cannot start its epoch.
-                self.store.disk_full_error().map_or_else(no_leader, ApiError::Unavailable)
-            }),
+            Freshness::Linearizable => self
+                .store
+                .linearizable()
+                .await
+                .ok_or_else(|| self.store.disk_read_error().map_or_else(no_leader, ApiError::Unavailable)),
             Freshness::AtLeast(revision) => self.store.at_least(Revision(revision)).await.ok_or_else(|| {
                 ApiError::FutureRevision { asked: revision, current: self.store.view().revision().0 }
             }),

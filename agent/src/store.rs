@@ -10,6 +10,7 @@ mod driver_backlog;
 mod forward;
 pub(crate) mod full_disks;
 pub mod object_cache;
+pub(crate) mod own_disk;
 mod prefix_changes;
 mod read_batches;
 mod replica_thread;
@@ -108,6 +109,7 @@ struct Inner {
     started: u64,
     leadership: watch::Receiver<Leadership>,
     disk_full: watch::Receiver<bool>,
+    disk_hangs: watch::Receiver<bool>,
     /// The peers' disk-full notices.
     full_disks: FullDisks,
     session_pool: SessionPool,
@@ -130,6 +132,7 @@ impl Store {
             started: clock::millis(),
             leadership: running.leadership,
             disk_full: running.disk_full,
+            disk_hangs: running.disk_hangs,
             full_disks: FullDisks::default(),
             forward: Forward::new(mesh.clone()),
             session_pool: SessionPool::new(me),

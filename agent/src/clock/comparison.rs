@@ -210,6 +210,6 @@ impl fmt::Display for Suspicion {
                 write!(f, "its clock is {} {direction} the voters' median", duration::human(seconds.abs()))?;
             }
         }
-        write!(f, ". Set the wrong clock, for example with 'timedatectl set-ntp true'")
+        write!(f, ". Correct the clock, for example with 'timedatectl set-ntp true'")
     }
 }

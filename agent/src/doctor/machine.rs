@@ -26,19 +26,22 @@ const OLDEST_KERNEL_WITH_CGROUP_V2: [u32; 2] = [5, 14];
 const PI_COMMAND_LINES: [&str; 2] = ["/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
 /// Every write to the cluster waits for a sync.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// A disk that hangs must not hold up the rest of the report.
+const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 
 type CheckResult = Result<String, String>;
 
 pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
     let network = Fabric::open(FabricConfig::default()).await.map(drop).map_err(|error| error.to_string());
     let data = config.data.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).to_owned();
+    let disk = disk_in_time(&data).await;
     let found = blocking(move || {
         let release = read("/proc/sys/kernel/osrelease");
         [
             ("kernel", kernel(release.trim(), CgroupVersion::of_host() == Some(CgroupVersion::V2))),
             ("modules", network.and_then(|()| overlay_module())),
             ("cgroups", cgroups()),
-            ("disk", disk(&data)),
+            ("disk", disk),
             ("space", free_space(&data)),
         ]
     });
@@ -166,6 +169,18 @@ fn enabling(controller: &str, pi_command_line: Option<&str>) -> String {
         None => format!(
             "remove 'cgroup_disable={controller}' from the kernel command line, or install a kernel that has the controller, and reboot"
         ),
+    }
+}
+
+async fn disk_in_time(data: &Path) -> CheckResult {
+    let directory = data.to_owned();
+
+    match tokio::time::timeout(DISK_TIMEOUT, blocking(move || disk(&directory))).await {
+        Ok(checked) => checked.map_err(|error| format!("the check failed: {error}"))?,
+        Err(_) => Err(format!(
+            "{} hangs, or takes seconds to sync a write: check the disk and 'dmesg'",
+            data.display()
+        )),
     }
 }
 

@@ -155,7 +155,10 @@ impl Worker {
         let present: BTreeSet<PodUid> =
             states.filter(|state| !state.released).map(|state| state.spec.uid).collect();
         let mut own = self.own(view);
-        own.retain(|uid, _| present.contains(uid));
+        for (_, pod) in own.extract_if(.., |uid, _| !present.contains(uid)) {
+            let reason = without_quorum::Hold::NotSetUp;
+            info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
+        }
         self.keep_addresses(view, &own);
 
         let mut wanted = BTreeMap::new();

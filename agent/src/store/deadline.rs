@@ -28,9 +28,9 @@ impl Deadline {
 }
 
 impl Store {
-    /// Whether a late request can still be expected to succeed. Waiting does not help with a full disk.
+    /// Whether a late request can still be expected to succeed. Waiting does not help with a full or hanging disk.
     pub(super) fn is_worth_waiting(&self) -> bool {
-        self.leader().is_some() && self.full_disks().is_empty()
+        self.leader().is_some() && self.full_disks().is_empty() && self.own_disk_fault().is_none()
     }
 
     /// The result of `work`, or `None` on timeout.

@@ -14,9 +14,10 @@ use raft_store::{
 };
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::driver_backlog::DriverBacklog;
+use super::own_disk::{JobTimer, OwnDiskFault};
 use super::serving::{self, Progress, Serving};
 use super::subscriptions::{Dispatcher, Subscriptions};
 use super::ticks::Ticks;
@@ -93,6 +94,7 @@ pub struct Running {
     pub leadership: watch::Receiver<Leadership>,
     /// Whether the disk has no space for new entries.
     pub disk_full: watch::Receiver<bool>,
+    pub disk_hangs: watch::Receiver<bool>,
 }
 
 /// Opens the store below `directory` and starts the replica on its thread.
@@ -114,6 +116,7 @@ pub fn start(
     let (serving_sender, serving) = watch::channel(Serving::No);
     let (leader_sender, leadership) = watch::channel(Leadership::default());
     let (full_sender, disk_full) = watch::channel(false);
+    let (hang_sender, disk_hangs) = watch::channel(false);
     let dispatcher = Dispatcher::new(&replica.view());
     let subscriptions = dispatcher.subscriptions(views.clone());
     let thread = Thread {
@@ -126,6 +129,8 @@ pub fn start(
         started: clock::millis(),
         leadership: leader_sender,
         disk_full: full_sender,
+        disk_hangs: hang_sender,
+        job_timer: JobTimer::default(),
         sends,
         distrusted,
         proposals: HashMap::new(),
@@ -138,7 +143,7 @@ pub fn start(
         driver_backlog: DriverBacklog::default(),
     };
     mesh.spawn_replica(|timers| thread.run(receiver, timers));
-    Ok(Running { requests, views, objects, subscriptions, serving, leadership, disk_full })
+    Ok(Running { requests, views, objects, subscriptions, serving, leadership, disk_full, disk_hangs })
 }
 
 fn open_replica(
@@ -181,6 +186,8 @@ struct Thread {
     started: u64,
     leadership: watch::Sender<Leadership>,
     disk_full: watch::Sender<bool>,
+    disk_hangs: watch::Sender<bool>,
+    job_timer: JobTimer,
     sends: RaftSender,
     distrusted: OnUntrusted,
     /// The callers that are waiting for an outcome, each with its deadline (in milliseconds of the clock).
@@ -302,15 +309,31 @@ impl Thread {
         let ended = clock::millis();
         let full = self.replica.is_disk_full();
         self.disk_full.send_if_modified(|now| std::mem::replace(now, full) != full);
+        self.report_hanging_disk(ended);
         self.update_serving(ended);
         self.notify_overdue_drivers(ended);
     }
 
     fn start_disk_job(&mut self) {
-        if let Some(job) = self.replica.take_job()
-            && self.disk_jobs.send(job).is_err()
-        {
+        let Some(job) = self.replica.take_job() else { return };
+
+        self.job_timer.start(clock::millis());
+        if self.disk_jobs.send(job).is_err() {
             self.fail(&Fatal::Stopped);
+        }
+    }
+
+    fn report_hanging_disk(&self, now: u64) {
+        let hangs = self.job_timer.hangs(now);
+        if hangs == *self.disk_hangs.borrow() {
+            return;
+        }
+
+        self.disk_hangs.send_replace(hangs);
+        if hangs {
+            warn!("{}", OwnDiskFault::Hangs);
+        } else {
+            info!("this node's disk responds again");
         }
     }
 
@@ -363,6 +386,7 @@ impl Thread {
                 let _ = reply.send(self.replica.is_loading_snapshot());
             }
             ReplicaRequest::JobFinished(finished) => {
+                self.job_timer.finish(now.0);
                 if let Err(fatal) = self.replica.finish_job(now, finished) {
                     self.fail(&fatal);
                 }

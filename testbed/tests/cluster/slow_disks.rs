@@ -73,7 +73,7 @@ fn slow_disks_elect_a_leader_and_keep_fenced_pods_running() {
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_yields() {
+fn a_leader_whose_disk_stalls_yields_and_names_its_disk() {
     let world = cluster("stalled-leader");
     let stalled = until_leader(&world, 0, None);
     let other = (stalled + 1) % 3;
@@ -82,4 +82,12 @@ fn a_leader_whose_disk_stalls_yields() {
     world.run(other, &["skein", "create", "configmap", "written"]);
 
     until_leader(&world, other, Some(stalled));
+
+    let cause = "this node's disk hangs";
+    world.until("its status names the cause", || {
+        world.status(stalled).is_some_and(|status| status["advice"].to_string().contains(cause))
+    });
+    let error = world.fails(stalled, &["skein", "get", "nodes"]);
+    assert!(error.contains(cause), "{error}");
+    assert!(world.bed.logs(world.host(stalled).name()).unwrap().contains(cause));
 }

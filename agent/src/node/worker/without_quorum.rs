@@ -34,6 +34,8 @@ impl Situation {
 /// Why a pod waits for a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Hold {
+    #[error("it has ended, or this node has no record of it")]
+    NotSetUp,
     #[error("it is stopped, finished or deleted, or is never restarted")]
     NotRestarted,
     #[error("it may have been replaced on another node")]

@@ -18,6 +18,7 @@ use crate::members::{eviction_pause, removal, versions, voters};
 use crate::node::images::copies::report::ImageHealth;
 use crate::recovery::{self, survey};
 use crate::server::http::{self, Reply};
+use crate::store::own_disk::OwnDiskFault;
 use crate::store::{decode_object, full_disks};
 
 pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
@@ -74,6 +75,9 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         None if lifecycle.is_removed() => Some(removal::ADVICE.to_string()),
         None if cluster.mesh.is_refused() => Some(survey::REMOVED.to_string()),
         None if let Some(advice) = cluster.outdated_members_advice() => Some(advice),
+        Some(_) if let Some(fault @ OwnDiskFault::Hangs) = cluster.store.own_disk_fault() => {
+            Some(fault.to_string())
+        }
         leader => cluster
             .store
             .disk_full_error_without(&gone)

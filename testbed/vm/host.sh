@@ -43,7 +43,8 @@ host_late_disk() {
 # systemd stops units in the reverse order, so it is enough to see the order of their start.
 host_unit_order() {
     on 1 'cat >/etc/systemd/system/tailscaled.service' <<<$'[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=sleep 3'
-    quietly 1 'systemctl daemon-reload && systemctl stop skein && systemctl start skein tailscaled'
+    # systemctl queues the jobs one by one, and only then waits. An ordering applies only to a job that is already queued.
+    quietly 1 'systemctl daemon-reload && systemctl stop skein && systemctl start tailscaled skein'
 
     local vpn agent
     vpn=$(on 1 systemctl show -P ActiveEnterTimestampMonotonic tailscaled)

@@ -63,12 +63,16 @@ mod distant_nodes;
 mod distribution;
 #[path = "cluster/docker_api.rs"]
 mod docker_api;
+#[path = "cluster/docker_operations.rs"]
+mod docker_operations;
 #[path = "cluster/doctor.rs"]
 mod doctor;
 #[path = "cluster/drain.rs"]
 mod drain;
 #[path = "cluster/drills.rs"]
 mod drills;
+#[path = "cluster/durability.rs"]
+mod durability;
 #[path = "cluster/encryption.rs"]
 mod encryption;
 #[path = "cluster/exhaustion.rs"]
@@ -191,12 +195,18 @@ mod shared;
 mod slow_disks;
 #[path = "cluster/stacks.rs"]
 mod stacks;
+#[path = "cluster/stalled_volumes.rs"]
+mod stalled_volumes;
 #[path = "cluster/stateful_and_daemon_sets.rs"]
 mod stateful_and_daemon_sets;
 #[path = "cluster/store_stream.rs"]
 mod store_stream;
+#[path = "cluster/stream_endings.rs"]
+mod stream_endings;
 #[path = "cluster/tenants.rs"]
 mod tenants;
+#[path = "cluster/termination.rs"]
+mod termination;
 #[path = "cluster/upgrade.rs"]
 mod upgrade;
 #[path = "cluster/upgrade_command.rs"]

@@ -1,0 +1,1 @@
+//! Data of workloads survives a power cut, and is private to root.

@@ -1,0 +1,1 @@
+//! A stalled volume affects only its pods.

@@ -1,0 +1,1 @@
+//! Streams deliver everything when a client disconnects or half-closes.

@@ -1,0 +1,1 @@
+//! Probes, termination and endpoints while a pod stops.

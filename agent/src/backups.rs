@@ -1,4 +1,4 @@
-//! Backups of the cluster state, images and volumes to a restic repository (docs/backups.md).
+//! Backups of the cluster state, images and volumes to a restic repository (docs/operate/backups.md).
 //!
 //! The leader coordinates one backup at a time ([`runs`]), and each node saves what it holds ([`jobs`]). [`settings`],
 //! [`selection`], [`hooks`] and [`catalog`] decide. [`restores`] and [`disaster`] bring the data back. This module

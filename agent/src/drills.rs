@@ -1,4 +1,4 @@
-//! Drills: failures that an operator causes on a node for a limited time (docs/drills.md).
+//! Drills: failures that an operator causes on a node for a limited time (docs/chaos/drills.md).
 //!
 //! The node of a drill admits it ([`admission`]), records it in the store ([`records`]) and performs it
 //! ([`target`]). Its end depends only on that node's kernel ([`local`]). This module is the side of the node that

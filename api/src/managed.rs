@@ -1,4 +1,4 @@
-//! Field ownership (`metadata.managedFields`) and server-side apply (docs/server-side-apply.md).
+//! Field ownership (`metadata.managedFields`) and server-side apply (docs/reference/server-side-apply.md).
 //!
 //! An object is *tracked* if it has managed fields. A [`Writer`] computes them for one request, and
 //! [`system`] for the writes of skein's own components. Defaulting and validation are left to the caller.

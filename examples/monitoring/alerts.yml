@@ -1,4 +1,4 @@
-# Prometheus alert rules for skein. docs/monitoring.md describes the metrics.
+# Prometheus alert rules for skein. docs/operate/monitoring.md describes the metrics.
 groups:
   - name: skein
     rules:

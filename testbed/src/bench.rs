@@ -1,4 +1,4 @@
-//! The benchmarks in docs/benchmarks.md, such as startup time, failover time and idle overhead. They print
+//! The benchmarks in docs/reference/benchmarks.md, such as startup time, failover time and idle overhead. They print
 //! results and enforce no thresholds.
 
 mod api;

@@ -1,4 +1,4 @@
-//! The records that make client certificates revocable (docs/users.md).
+//! The records that make client certificates revocable (docs/security/users.md).
 //!
 //! A certificate authenticates only while its record exists, and the record holds its groups. Records are not API
 //! objects, so no role can write one. The exception is a legacy certificate: an administrator's from before cluster

@@ -1,4 +1,4 @@
-//! Service account tokens (docs/service-accounts.md).
+//! Service account tokens (docs/security/service-accounts.md).
 //!
 //! Any voter signs them ([`issue`]), and every node verifies them against its own copy of the store ([`verify`]).
 //! Neither needs a leader or a quorum.

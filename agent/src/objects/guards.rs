@@ -1,7 +1,7 @@
 //! Checks of a valid object that depend on its namespace's policy or on who writes it.
 //!
 //! Pod Security applies to every user. The other checks keep a user who is not an administrator from reaching
-//! beyond their roles (docs/multi-tenancy.md). They look only at what a write adds, so whatever is stored stays usable.
+//! beyond their roles (docs/security/multi-tenancy.md). They look only at what a write adds, so whatever is stored stays usable.
 
 mod images;
 mod ingresses;

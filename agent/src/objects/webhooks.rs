@@ -1,4 +1,4 @@
-//! Admission by webhooks and LimitRanges, for one request (docs/admission-webhooks.md).
+//! Admission by webhooks and LimitRanges, for one request (docs/reference/admission-webhooks.md).
 //!
 //! The agent's own writes have no user and are never sent to a webhook, so a dead one cannot stop a node.
 

@@ -1,4 +1,4 @@
-//! Forwards the API groups of APIServices to their servers (docs/aggregated-apis.md).
+//! Forwards the API groups of APIServices to their servers (docs/reference/aggregated-apis.md).
 //!
 //! A request is authorized here first. The server learns the user from headers, which it trusts because the
 //! connection has this node's certificate. That certificate is no credential for the cluster's own API.

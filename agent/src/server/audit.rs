@@ -1,4 +1,4 @@
-//! The audit log: who wrote, executed, read a Secret, pushed or failed to log in (docs/access-control.md).
+//! The audit log: who wrote, executed, read a Secret, pushed or failed to log in (docs/security/access-control.md).
 //!
 //! Entries are Kubernetes audit events at the level `Metadata`: they never contain a body or a header's credentials.
 

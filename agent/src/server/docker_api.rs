@@ -72,7 +72,7 @@ fn invalid(message: impl Into<String>) -> Failure {
 }
 
 fn unsupported(what: &str) -> Failure {
-    Failure(501, format!("skein does not support {what}: see docs/compose.md"))
+    Failure(501, format!("skein does not support {what}: see docs/run/compose.md"))
 }
 
 fn ok(body: &Value) -> Outcome {

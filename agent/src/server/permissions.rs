@@ -1,4 +1,4 @@
-//! The permissions that each route requires (docs/access-control.md).
+//! The permissions that each route requires (docs/security/access-control.md).
 //!
 //! They are derived from the parsed route that the handler also receives, so both read a request the same way.
 

@@ -1,4 +1,4 @@
-//! Bodies of the routes for backups to a restic repository (docs/backups.md).
+//! Bodies of the routes for backups to a restic repository (docs/operate/backups.md).
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

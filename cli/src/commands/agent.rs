@@ -70,7 +70,7 @@ pub struct Agent {
     /// How long the logs of deleted pods stay readable, such as 30m or 7d; 0 erases them with the pod.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = super::durations::lifetime)]
     keep_deleted_logs: u64,
-    /// Do not limit connections and uploads per client, or close idle and stalled connections (see docs/limits.md).
+    /// Do not limit connections and uploads per client, or close idle and stalled connections (see docs/reference/limits.md).
     #[arg(long)]
     no_client_limits: bool,
     /// Keep running pods and serving clients after this node has been removed from the cluster.

@@ -1,4 +1,4 @@
-//! `skein chaos`: starts, lists and stops drills (docs/drills.md).
+//! `skein chaos`: starts, lists and stops drills (docs/chaos/drills.md).
 //!
 //! The agents check, time and end a drill, so nothing depends on this process once it has started one.
 

@@ -1,6 +1,6 @@
 //! Adds to clap's definitions what they cannot express: command groups in `skein --help`, and examples.
 //!
-//! The tests check both tables against the definitions, and generate `docs/cli.md`.
+//! The tests check both tables against the definitions, and generate `docs/reference/cli.md`.
 
 #[cfg(test)]
 mod reference;

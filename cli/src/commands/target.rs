@@ -1,4 +1,4 @@
-//! Chooses what a command talks to: the local agent's socket, or the cluster of a kubeconfig (docs/users.md).
+//! Chooses what a command talks to: the local agent's socket, or the cluster of a kubeconfig (docs/security/users.md).
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/getting-started.md on three hosts and compares their output with the page.
+//! Runs the commands of docs/start/getting-started.md on three hosts and compares their output with the page.
 //!
 //! In the page's `console` blocks, a line that starts with `hostN# ` is a command, and the lines after it are its output.
 //! A line `...` stands for omitted output.
@@ -7,7 +7,7 @@ use testbed::{Kind, small_image};
 
 use crate::world::World;
 
-const PAGE: &str = include_str!("../../../docs/getting-started.md");
+const PAGE: &str = include_str!("../../../docs/start/getting-started.md");
 
 /// Commands that change nothing. They are repeated until the cluster has converged on the documented output.
 const QUERIES: [&str; 4] = ["skein get ", "skein logs ", "skein run --rm --network ", "curl "];

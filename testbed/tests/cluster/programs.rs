@@ -136,7 +136,7 @@ fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
     for name in ["prometheus.yml", "alerts.yml"] {
         std::fs::copy(format!("{examples}/{name}"), world.host(0).srv_path().join(name)).unwrap();
     }
-    // The commands of docs/monitoring.md.
+    // The commands of docs/operate/monitoring.md.
     let setup = "skein create serviceaccount prometheus
         for role in system:monitoring skein:cluster-viewer; do
             skein create clusterrolebinding prometheus-$role --clusterrole=$role --serviceaccount=default:prometheus

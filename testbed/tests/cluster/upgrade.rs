@@ -1,4 +1,4 @@
-//! Nodes of a released build are upgraded one by one, as docs/upgrades.md describes, while pods keep running and serving requests.
+//! Nodes of a released build are upgraded one by one, as docs/operate/upgrades.md describes, while pods keep running and serving requests.
 //!
 //! `scripts/released.sh` builds the old binary; `.ci/run long` does so first.
 

@@ -1,4 +1,4 @@
-//! `skein chaos run`: plays a scenario file on this cluster, with drills as its faults (docs/chaos-testing.md).
+//! `skein chaos run`: plays a scenario file on this cluster, with drills as its faults (docs/chaos/scenarios.md).
 //!
 //! Nothing changes until the whole file is checked and the plan is confirmed.
 

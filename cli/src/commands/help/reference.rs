@@ -1,4 +1,4 @@
-//! Generates the CLI reference, `docs/cli.md`, from clap's definitions, and tests that the file is current.
+//! Generates the CLI reference, `docs/reference/cli.md`, from clap's definitions, and tests that the file is current.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 
 use super::GROUPS;
 
-const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/cli.md");
 const REGENERATE: &str = "SKEIN_UPDATE_DOCS=1 make test ARGS=cli_reference";
 /// A table with more rows is printed once; other commands that have the same one link to it.
 const REPEATED_ROWS: usize = 3;
@@ -116,5 +116,5 @@ fn cli_reference_is_current() {
         std::fs::write(FILE, &generated).unwrap();
     }
     let is_current = std::fs::read_to_string(FILE).unwrap() == generated;
-    assert!(is_current, "docs/cli.md is out of date; regenerate it with: {REGENERATE}");
+    assert!(is_current, "docs/reference/cli.md is out of date; regenerate it with: {REGENERATE}");
 }

@@ -22,6 +22,7 @@
 #   parity          what bench-api installs, and PyYAML
 #   programs        Helm, k9s, Docker's clients, SeaweedFS, restic, Traefik, Prometheus, Patroni and kopf (needs micromamba)
 #   fuzz            cargo-fuzz
+#   docs            mdBook
 #
 #   --no-build        Only what prebuilt binaries need to run: no toolchain, Node.js or cargo tools. For demo, test and vm
 #   --no-install      Only report what is missing. For check

@@ -45,6 +45,7 @@ for purpose in "$@"; do
         package) cargo_tool cargo-deb "$DEB" --no-default-features --debug || fail "cargo-deb could not be built" ;;
         fuzz) cargo_tool cargo-fuzz "$FUZZ" --debug || fail "cargo-fuzz could not be built" ;;
         amd64 | arm64) cross_toolchain "$purpose" ;;
+        docs) provide_mdbook ;;
         clients) other_clients ;;
         programs) third_party_programs ;;
     esac

@@ -4,7 +4,7 @@
 # The caller sets `purposes`, `build` and `install`.
 
 PURPOSES=(demo test check lint console bench bench-api bench-compose bench-volumes bench-net package amd64 arm64 vm vm-arm64
-    clients parity programs fuzz)
+    clients parity programs fuzz docs)
 OLDEST_NODE=18.18
 
 validate_purposes() {

@@ -135,6 +135,24 @@ impl<'a> Time<'a> {
     }
 }
 
+impl<'a> PodSpec<'a> {
+    /// The ports of the main containers, followed by those of the sidecars.
+    pub fn ports(self) -> impl Iterator<Item = ContainerPort<'a>> {
+        let sidecars = self.init_containers().filter(|init| init.restart_policy() == RestartPolicy::Always);
+
+        self.containers().chain(sidecars).flat_map(Container::ports)
+    }
+}
+
+impl Endpoint<'_> {
+    /// Whether its pod is shutting down, but still passes its readiness probe.
+    pub fn serves_while_terminating(self) -> bool {
+        let conditions = self.conditions();
+
+        conditions.terminating() == Some(true) && conditions.serving() != Some(false)
+    }
+}
+
 impl OwnerReference<'_> {
     pub fn is_controller(self) -> bool {
         self.controller() == Some(true)

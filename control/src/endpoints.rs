@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use api::Object;
 use api::fitness::Cause;
 use api::typed::{
-    Container, DiscoveryEndpointPort, Endpoint, EndpointSlice, Pod, Protocol, Service, ServicePort,
-    ServiceType, TrafficPolicy,
+    DiscoveryEndpointPort, Endpoint, EndpointSlice, Pod, Protocol, Service, ServicePort, ServiceType,
+    TrafficPolicy,
 };
 use serde_json::{Value, json};
 
@@ -198,12 +198,12 @@ fn ports(service: &Object, pod: Option<&Object>) -> Vec<Value> {
     resolved.collect()
 }
 
-/// The port number on the pod. A named port is looked up in its containers.
+/// The port number on the pod. A named port is looked up in its containers and sidecars.
 fn target_port(port: ServicePort<'_>, protocol: Protocol<'_>, pod: Option<&Object>) -> Option<i64> {
     let Some(name) = port.target_port().as_str() else {
         return port.target_port().as_int().or(Some(port.port()));
     };
-    let mut ports = Pod::of(pod?).spec().containers().flat_map(Container::ports);
+    let mut ports = Pod::of(pod?).spec().ports();
     Some(
         ports
             .find(|port| port.name() == name && port.protocol().or(Protocol::TCP) == protocol)?

@@ -5,6 +5,7 @@ mod links;
 
 use api::Object;
 use api::errors::ApiError;
+use api::typed::Pod;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{
@@ -175,10 +176,7 @@ fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError>
     let is_service = object.0["spec"]["ports"].is_array();
     let ports: Vec<&Value> = match is_service {
         true => object.list("/spec/ports").iter().collect(),
-        false => {
-            let containers = object.list("/spec/containers").iter();
-            containers.flat_map(|container| container["ports"].as_array()).flatten().collect()
-        }
+        false => Pod::of(object).spec().ports().map(|port| port.json()).collect(),
     };
     let field = if is_service { "port" } else { "containerPort" };
     let named = ports.iter().find(|known| port.is_empty() || known["name"] == port);

@@ -1,5 +1,6 @@
 //! `skein expose`: creates a Service for an existing workload or pod, deriving its selector and ports.
 
+use api::typed::PodSpec;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -67,9 +68,7 @@ impl Expose {
             return vec![json!({"port": port, "targetPort": target, "protocol": self.protocol})];
         }
         let spec = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
-        let containers = spec["containers"].as_array().into_iter().flatten();
-        let ports = containers.filter_map(|container| container["ports"].as_array()).flatten();
-        let ports: Vec<&Value> = ports.collect();
+        let ports: Vec<&Value> = PodSpec::new(spec).ports().map(|port| port.json()).collect();
         let several = ports.len() > 1;
         let port = |(index, port): (usize, &&Value)| {
             let (number, protocol) = (&port["containerPort"], port["protocol"].as_str().unwrap_or("TCP"));

@@ -253,3 +253,20 @@ fn legacy_endpoints_are_updated_after_a_clock_that_was_ahead_is_corrected() {
     let legacy = fixture.get("Endpoints", "web").unwrap();
     assert_eq!((endpoints(&fixture), legacy.list("/subsets/0/addresses").len()), (4, 4));
 }
+
+#[test]
+fn a_named_port_is_found_in_a_sidecar_but_not_in_another_init_container() {
+    let mut fixture = Fixture::new(&["a"]);
+    service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
+
+    let ports = |number: u16| json!([{"name": "web", "containerPort": number}]);
+    let mut body = deployment("web", 1);
+    body["spec"]["template"]["spec"]["initContainers"] = json!([
+        {"name": "setup", "image": "x", "ports": ports(6000)},
+        {"name": "proxy", "image": "x", "ports": ports(7000), "restartPolicy": "Always"},
+    ]);
+    fixture.create("Deployment", body);
+    fixture.converge();
+
+    assert_eq!(fixture.list("EndpointSlice")[0].list("/ports")[0]["port"], 7000);
+}

@@ -7,6 +7,7 @@ use api::Object;
 use api::typed::{ContainerPort, Pod, Protocol};
 use runtime::spec::{PortMapping, PortProtocol};
 
+use super::fields::is_sidecar;
 use super::spec::SpecError;
 
 /// The agent's own ports. A pod that took one would disconnect the node.
@@ -20,23 +21,24 @@ pub struct OwnPorts {
     pub vxlan: u16,
 }
 
-/// The host ports of a pod's containers. A pod on the host's network listens there itself.
+/// The host ports of a pod's containers and sidecars. A pod on the host's network listens there itself.
 pub fn mappings(pod: &Object, own: OwnPorts) -> Result<Vec<PortMapping>, SpecError> {
     let spec = Pod::of(pod).spec();
     if spec.host_network() {
         return Ok(Vec::new());
     }
+
+    for init in spec.init_containers().filter(|init| !is_sidecar(*init)) {
+        if let Some(port) = init.ports().find(|port| port.host_port() != 0) {
+            let what = format!("hostPort {} of init container {}", port.host_port(), init.name());
+            return Err(SpecError::Unsupported { what });
+        }
+    }
+
     let mut found = Vec::new();
-    for (containers, init) in [(spec.init_containers(), true), (spec.containers(), false)] {
-        for container in containers {
-            for port in container.ports() {
-                let Some(host_port) = number("hostPort", port.host_port())? else { continue };
-                if init {
-                    let what = format!("hostPort {host_port} of init container {}", container.name());
-                    return Err(SpecError::Unsupported { what });
-                }
-                found.push(mapping(port, host_port, own)?);
-            }
+    for port in spec.ports() {
+        if let Some(host_port) = number("hostPort", port.host_port())? {
+            found.push(mapping(port, host_port, own)?);
         }
     }
     Ok(found)

@@ -56,7 +56,7 @@ fn user(write: Write<'_>, number: u16, is_udp: bool) -> Option<String> {
         return Some("skein or another program on the node".into());
     }
     let pod = all(write.view, Pod::KIND, None).into_iter().find(|pod| {
-        let mut ports = Pod::of(pod).spec().containers().flat_map(|container| container.ports());
+        let mut ports = Pod::of(pod).spec().ports();
         ports
             .any(|port| port.host_port() == i64::from(number) && (port.protocol() == Protocol::UDP) == is_udp)
     })?;

@@ -70,7 +70,7 @@ fn network(write: Write<'_>, name: &str) -> Option<Network> {
 
 /// A warning about host ports that will not be opened.
 fn unpublished(write: Write<'_>) -> Option<String> {
-    let mut ports = Pod::of(write.new).spec().containers().flat_map(|container| container.ports());
+    let mut ports = Pod::of(write.new).spec().ports();
     ports.find(|port| port.host_port() != 0)?;
     let namespace = super::namespace_in(write.view, write.new.namespace());
     let usual = namespace.as_deref().and_then(api::network::named_by).unwrap_or(api::network::DEFAULT);

@@ -49,6 +49,7 @@ mod resources;
 mod rollout;
 mod run;
 mod set;
+mod snapshot;
 mod stack;
 mod taint;
 mod target;
@@ -102,7 +103,7 @@ enum Command {
     /// Manage join tokens.
     #[command(subcommand)]
     Token(cluster::Token),
-    /// Manage the cluster: status, voters, backups and recovery.
+    /// Manage the cluster: status, voters, encryption and recovery.
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Rehearse node failures on this cluster.
@@ -111,6 +112,9 @@ enum Command {
     /// Back up the cluster state, images and volumes to a directory or S3, and restore them.
     #[command(subcommand)]
     Backup(backup::Backup),
+    /// Save only the cluster state to a file, and restore it.
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
     /// Show a summary of the cluster's nodes, pods and images.
     Info,
     /// Open the web console, served on this machine with your own rights.
@@ -312,6 +316,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Token(token) => token.run(&client).await?,
         Command::Cluster(cluster) => return cluster.run(&client).await,
         Command::Backup(backup) => return backup.run(&client).await,
+        Command::Snapshot(snapshot) => snapshot.run(&client).await?,
         Command::Chaos(chaos) => return chaos.run(&client).await,
         Command::Node(node) => node.run(&client).await?,
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(&client).await?,

@@ -280,7 +280,7 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
         () if leader.is_some_and(|leader| !held.contains(&leader)) => Some(format!(
             "the leader cannot open the keyring (sealed to: {}): nodes cannot join and certificates cannot \
              be renewed. On the leader, run 'skein cluster unlock --recovery-key FILE'. If the recovery key \
-             is lost, move to a new cluster with 'skein cluster backup' and 'skein cluster restore' before \
+             is lost, move to a new cluster with 'skein snapshot save' and 'skein snapshot restore' before \
              the certificates expire in a few days",
             list(&held)
         )),

@@ -54,7 +54,7 @@ impl Schedule {
             new.keep = keep as usize;
         }
         if !(1..=1_000).contains(&new.keep) {
-            return Err(format!("cannot keep {} backups: use a number from 1 to 1000", new.keep));
+            return Err(format!("cannot keep {} snapshots: use a number from 1 to 1000", new.keep));
         }
         Ok(new)
     }
@@ -206,7 +206,7 @@ fn check_space(directory: &Path, bytes: u64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{} has {free} bytes free, but a backup needs {needed} (twice its size): free up space, or keep fewer backups ('skein cluster backups --keep')",
+        "{} has {free} bytes free, but a snapshot needs {needed} (twice its size): free up space, or keep fewer snapshots ('skein snapshot schedule --keep')",
         directory.display()
     ))
 }

@@ -1,4 +1,4 @@
-//! `skein cluster restore`: creates a cluster from a backup, on a machine that is not in one.
+//! `skein snapshot restore`: creates a cluster from a backup, on a machine that is not in one.
 //!
 //! The old members, address blocks, Nodes, tokens, credentials and keyring are dropped. The cluster gets a new ID and CA,
 //! so the old nodes cannot mistake it for theirs. The Nodes' settings are kept for the nodes that take their names.

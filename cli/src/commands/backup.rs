@@ -139,7 +139,7 @@ impl Backup {
             }
             Backup::Restore { id, repository, name } => {
                 let missing = || {
-                    CommandError::Usage("name the repository with --repository. For a file of 'skein cluster backup', use 'skein cluster restore'".into())
+                    CommandError::Usage("name the repository with --repository. For a file of 'skein snapshot save', use 'skein snapshot restore'".into())
                 };
                 let request =
                     ClusterRestore { repository: repository.read()?.ok_or_else(missing)?, backup: id, name };

@@ -13,13 +13,12 @@ use std::process::ExitCode;
 use agent::copies::ImageHealth;
 use agent::start::parse_address;
 use api::skein_v1::{
-    self, InitRequest, JoinRequest, JoinToken, MemberStatus, RecoveryKey, ScheduleChange, TimeoutFactor,
-    VoterCount,
+    self, InitRequest, JoinRequest, JoinToken, MemberStatus, RecoveryKey, TimeoutFactor, VoterCount,
 };
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::{CommandError, recovery};
+use super::{CommandError, recovery, snapshot};
 use crate::client::{Client, decode};
 use crate::output;
 pub use drain::{Drain, NodeNames};
@@ -118,7 +117,7 @@ pub fn print_created(
 
 fn print_recovery_key(key: &str) {
     println!(
-        "Recovery key. It is shown only once and is not stored. Together with a backup, it decrypts the cluster's Secrets.\nKeep it outside the cluster:\n\n  {key}\n"
+        "Recovery key. It is shown only once and is not stored. Together with a snapshot, it decrypts the cluster's Secrets.\nKeep it outside the cluster:\n\n  {key}\n"
     );
 }
 
@@ -229,7 +228,7 @@ pub enum Cluster {
         #[arg(long)]
         yes: bool,
     },
-    /// Generate a new recovery key and print it once. The previous key then decrypts only older backups.
+    /// Generate a new recovery key and print it once. The previous key then decrypts only older snapshots.
     RecoveryKey,
     /// Unlock the keyring with the recovery key. Run this on the leader if 'skein cluster status' reports that no voter
     /// can unlock it.
@@ -238,32 +237,15 @@ pub enum Cluster {
         #[arg(long, value_name = "FILE")]
         recovery_key: std::path::PathBuf,
     },
-    /// Save the state of the running cluster to a file. For images and volumes, use 'skein backup'.
-    Backup {
-        /// Output file; an existing file is replaced only when the backup is complete.
-        file: std::path::PathBuf,
-    },
-    /// Show or change the schedule of automatic backups, which each voter saves in /var/lib/skein/backups.
-    Backups {
-        /// Interval between backups, such as 30m, 6h or 1d, or "off".
-        #[arg(value_name = "INTERVAL", long)]
-        every: Option<String>,
-        /// Number of backups that each voter keeps, 1 to 1000.
-        #[arg(value_name = "COUNT", long)]
-        keep: Option<u64>,
-    },
-    /// Create a new cluster from a backup, with this machine as its first node. The machine must not be in a cluster.
-    Restore {
-        /// The backup file.
-        file: std::path::PathBuf,
-        /// Node name [default: the hostname].
-        #[arg(long)]
-        name: Option<String>,
-        /// File that contains the backup's recovery key ('-' for standard input); without it, Secrets cannot be
-        /// decrypted.
-        #[arg(long, value_name = "FILE")]
-        recovery_key: Option<std::path::PathBuf>,
-    },
+    /// The former name of 'skein snapshot save'.
+    #[command(hide = true)]
+    Backup(snapshot::Save),
+    /// The former name of 'skein snapshot schedule'.
+    #[command(hide = true)]
+    Backups(snapshot::Schedule),
+    /// The former name of 'skein snapshot restore'.
+    #[command(hide = true)]
+    Restore(snapshot::Restore),
     /// Set the number of voters.
     Voters {
         /// 1, 3, 5, 7, or "auto" for 1, 3 or 5 depending on the number of nodes.
@@ -314,16 +296,9 @@ impl Cluster {
             Cluster::Encryption(encryption) => encryption.run(client).await,
             Cluster::Rebalancing(rebalancing) => rebalancing.run(client).await,
             Cluster::Recover { lost, yes } => recovery::recover(client, lost, yes).await,
-            Cluster::Backup { file } => recovery::backup(client, &file).await,
-            Cluster::Backups { every, keep } => {
-                let path = "/skein/v1/backups";
-                let schedule = match (every, keep) {
-                    (None, None) => client.fetch(path).await?,
-                    (every, keep) => client.put(path, &ScheduleChange { every, keep }).await?,
-                };
-                println!("{}", recovery::schedule(schedule));
-                Ok(())
-            }
+            Cluster::Backup(save) => save.run(client).await,
+            Cluster::Backups(schedule) => schedule.run(client).await,
+            Cluster::Restore(restore) => restore.run(client).await,
             Cluster::RecoveryKey => {
                 let RecoveryKey { recovery_key } = client.post("/skein/v1/recovery-key", &()).await?;
                 print_recovery_key(&recovery_key);
@@ -333,13 +308,6 @@ impl Cluster {
                 let request = RecoveryKey { recovery_key: recovery::read_key(&recovery_key)? };
                 client.post::<Value>("/skein/v1/unlock", &request).await?;
                 println!("The keyring is unlocked: nodes can join, and certificates can be renewed.");
-                Ok(())
-            }
-            Cluster::Restore { file, name, recovery_key } => {
-                let restored = recovery::restore(client, &file, name, recovery_key.as_deref()).await?;
-                println!("A backup does not contain image data or the contents of volumes.");
-                restored.images.iter().flat_map(ImageHealth::notes).for_each(|(note, _)| output::warn(&note));
-                print_created(&restored);
                 Ok(())
             }
         };

@@ -13,7 +13,7 @@ use super::Skein;
 const GROUPS: &[(&str, &str)] = &[
     (
         "Cluster commands",
-        "init join token cluster node cordon uncordon drain taint info doctor backup chaos upgrade agent",
+        "init join token cluster node cordon uncordon drain taint info doctor backup snapshot chaos upgrade agent",
     ),
     ("Access commands", "user kubeconfig credential auth"),
     (
@@ -48,8 +48,9 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("backup configure", &["--repository /mnt/backup --password-file password.txt", "--every 6h --keep 28"]),
     ("backup restore", &["--repository /mnt/backup --password-file password.txt"]),
     ("volume restore", &["data", "data --node host2", "copy --from data"]),
-    ("cluster backup", &["cluster.skein-backup"]),
-    ("cluster restore", &["cluster.skein-backup --recovery-key key.txt"]),
+    ("snapshot save", &["cluster.snapshot"]),
+    ("snapshot schedule", &["", "--every 6h --keep 10"]),
+    ("snapshot restore", &["cluster.snapshot --recovery-key key.txt"]),
     ("node drain", &["host2", "host2 --timeout 10m"]),
     ("taint", &["nodes host2 only=databases:NoSchedule", "nodes host2 only-"]),
     ("auth can-i", &["create pods"]),

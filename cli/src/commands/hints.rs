@@ -23,7 +23,7 @@ const JOIN: Hint = Instead("'skein token create' prints the command that joins a
 const LEAVE: Hint = Instead("to remove a node, run 'skein node drain NAME', then 'skein node rm NAME'");
 const NODES: Hint = Instead("'skein node ls' lists the nodes");
 const STATUS: Hint = Instead("'skein cluster status' shows the cluster and its nodes");
-const BACKUP: Hint = Instead("'skein cluster backup FILE' saves the cluster state to a file");
+const SNAPSHOT: Hint = Instead("'skein snapshot save FILE' saves the cluster state to a file");
 const SERVICES: Hint = Instead("'skein get deployments,services' lists the Deployments and Services");
 const IMPORT: Hint =
     Instead("use 'skein build -t NAME .' with a Dockerfile that contains FROM scratch and ADD files.tar /");
@@ -137,7 +137,7 @@ const TABLE: &[(&str, Hint)] = &[
     ("server join", JOIN),
     ("server force-leave", LEAVE),
     ("server", Instead("'skein agent' runs the node agent, and 'skein init' creates a cluster")),
-    ("operator snapshot", BACKUP),
+    ("operator snapshot", SNAPSHOT),
     ("operator", STATUS),
     (
         "monitor",
@@ -148,7 +148,7 @@ const TABLE: &[(&str, Hint)] = &[
     ("kubectl", Instead("omit 'kubectl', as in 'skein get pods'")),
     ("crictl", Instead("'skein ps' lists containers, and 'skein images' lists images")),
     ("ctr", Instead("'skein ps' lists containers, and 'skein images' lists images")),
-    ("etcd-snapshot", BACKUP),
+    ("etcd-snapshot", SNAPSHOT),
     ("secrets-encrypt", Instead("Secrets are always encrypted")),
     ("check-config", Instead("'skein doctor' checks the nodes and reports problems")),
     // uncloud and others
@@ -172,7 +172,9 @@ const TABLE: &[(&str, Hint)] = &[
     ("leave", LEAVE),
     (
         "restore",
-        Instead("'skein backup restore' and 'skein cluster restore FILE' create a cluster from a backup"),
+        Instead(
+            "'skein backup restore' and 'skein snapshot restore FILE' create a cluster from a backup or a snapshot",
+        ),
     ),
     (
         "install",

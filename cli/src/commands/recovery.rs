@@ -1,4 +1,4 @@
-//! `skein cluster recover`, `backup`, `backups` and `restore`.
+//! `skein cluster recover`, and the transfers of `skein snapshot`.
 //!
 //! The agent does the work; this module transfers the files and prints the results.
 
@@ -72,10 +72,10 @@ pub fn audit(recovery: &Value) -> String {
     format!("{} from the log of {}; lost: {lost}", text("at"), text("from"))
 }
 
-/// Formats the backup schedule.
+/// Formats the snapshot schedule.
 pub fn schedule(Schedule { every_s, keep }: Schedule) -> String {
-    let Some(every) = interval(every_s) else { return "Backups: off.".into() };
-    format!("Backups: every {every}; each voter keeps {keep} in /var/lib/skein/backups.")
+    let Some(every) = interval(every_s) else { return "Snapshots: off.".into() };
+    format!("Snapshots: every {every}; each voter keeps {keep} in /var/lib/skein/backups.")
 }
 
 /// Formats the interval between backups. `None` if they are off.
@@ -88,8 +88,8 @@ pub fn interval(seconds: u64) -> Option<String> {
     })
 }
 
-/// Downloads a backup to a temporary file, syncs it, and renames it to `file`.
-pub async fn backup(client: &Client, file: &Path) -> Result<(), CommandError> {
+/// Downloads a snapshot to a temporary file, syncs it, and renames it to `file`.
+pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandError> {
     // In the same directory, under a unique name.
     let mut aside = file.as_os_str().to_owned();
     aside.push(format!(".{}.part", std::process::id()));
@@ -117,7 +117,7 @@ pub async fn backup(client: &Client, file: &Path) -> Result<(), CommandError> {
             file.display()
         ));
     }
-    println!("{} written, {bytes} bytes. Restore it with 'skein cluster restore'.", file.display());
+    println!("{} written, {bytes} bytes. Restore it with 'skein snapshot restore'.", file.display());
     Ok(())
 }
 
@@ -155,7 +155,7 @@ pub fn read_key(path: &Path) -> Result<String, CommandError> {
     Ok(text.trim().to_string())
 }
 
-/// Uploads a backup to an agent that belongs to no cluster.
+/// Uploads a snapshot to an agent that belongs to no cluster.
 pub async fn restore(
     client: &Client,
     file: &Path,

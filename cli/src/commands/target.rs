@@ -9,7 +9,7 @@ use super::CommandError;
 use crate::client::{Client, kubeconfig};
 
 /// The commands that act on the machine they run on, or that the API accepts only from root on a node.
-const NODE_ONLY: [&str; 14] = [
+const NODE_ONLY: [&str; 15] = [
     "agent",
     "init",
     "join",
@@ -18,6 +18,7 @@ const NODE_ONLY: [&str; 14] = [
     "builder build",
     "image build",
     "backup restore",
+    "snapshot restore",
     "cluster restore",
     "cluster unlock",
     "cluster recovery-key",

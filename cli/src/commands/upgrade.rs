@@ -39,7 +39,7 @@ pub struct Upgrade {
     /// Seconds to wait for each new agent before its node is rolled back.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: u64,
-    /// Directory for the backup that is taken before the upgrade.
+    /// Directory for the snapshot that is taken before the upgrade.
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/skein/backups")]
     backups: PathBuf,
 }
@@ -124,9 +124,9 @@ impl Upgrade {
         let earlier = self.backups.read_dir()?.flatten().map(|entry| entry.path());
         let first = earlier.filter(|path| path.to_string_lossy().ends_with(&end)).min();
         let name = format!("before-upgrade-{}{end}", clock::wall().strftime("%Y%m%d-%H%M%S"));
-        recovery::backup(client, &self.backups.join(name)).await?;
+        recovery::save_snapshot(client, &self.backups.join(name)).await?;
         if let Some(first) = first {
-            println!("The backup from before the first attempt with this binary is {}.", first.display());
+            println!("The snapshot from before the first attempt with this binary is {}.", first.display());
         }
         Ok(())
     }

@@ -95,7 +95,7 @@ pub enum OpenError {
          automatically under a new identity; to do so manually, run `skein node rm` for this node on another node, run `skein \
          node reset` here, and join again. If this was the only voter, run `skein cluster recover` on another node to continue \
          from its state, then reset this node and join again. If there are no other nodes, run `skein node reset`, start the \
-         agent, and run `skein cluster restore` with the newest backup; a reset keeps the backups in /var/lib/skein/backups"
+         agent, and run `skein snapshot restore` with the newest snapshot; a reset keeps the snapshots in /var/lib/skein/backups"
     )]
     Corrupt {
         /// The file's name.

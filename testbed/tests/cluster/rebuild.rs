@@ -197,8 +197,8 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
     world.until("it has ended", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
     assert!(text.contains("no other node is known"), "{text}");
-    let told = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein cluster restore` \
-                with the newest backup; a reset keeps the backups in /var/lib/skein/backups";
+    let told = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
+                with the newest snapshot; a reset keeps the snapshots in /var/lib/skein/backups";
     assert!(text.contains(told), "{text}");
     let now: Vec<Vec<u8>> = log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     assert!(kept == now, "nothing was changed");

@@ -236,6 +236,11 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
     };
     world.until("the first one", || made().len() == 1);
     assert!(world.run(0, &["skein", "cluster", "backups", "--every", "6h", "--keep", "2"]).contains("6"));
+    let schedule = world.run(0, &["skein", "snapshot", "schedule"]);
+    assert!(
+        schedule.contains("every 6h; each voter keeps 2"),
+        "both spellings share one schedule: {schedule}"
+    );
     let older = |by: u64| {
         let last = made().pop().unwrap();
         let (time, rest) = last.split_once('.').unwrap();
@@ -267,7 +272,7 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
     world.apply(0, &app("web", 2));
     world.apply(0, &config_map("kept"));
     world.until("two pods run", || world.running(0, "web").len() == 2);
-    let text = world.run(0, &["skein", "cluster", "backup", "/srv/state"]);
+    let text = world.run(0, &["skein", "snapshot", "save", "/srv/state"]);
     assert!(text.contains("bytes"), "{text}");
     let bytes = std::fs::read(world.host(0).srv_path().join("state")).unwrap();
     let mut damaged = bytes.clone();
@@ -279,7 +284,7 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
         ("other", b"not a backup".to_vec(), "not a skein backup"),
     ] {
         std::fs::write(world.host(1).srv_path().join(name), content).unwrap();
-        let refused = world.fails(1, &["skein", "cluster", "restore", &format!("/srv/{name}")]);
+        let refused = world.fails(1, &["skein", "snapshot", "restore", &format!("/srv/{name}")]);
         assert!(refused.contains(words), "{refused}");
     }
     assert!(
@@ -288,7 +293,7 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
             .contains("already a member of a cluster")
     );
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
-    let text = world.run(1, &["skein", "cluster", "restore", "/srv/state"]);
+    let text = world.run(1, &["skein", "snapshot", "restore", "/srv/state"]);
     assert!(text.contains("restored") && text.contains("skein join"), "{text}");
     let (old, new) = (world.status(0).unwrap(), world.status(1).unwrap());
     assert_ne!(old["cluster"], new["cluster"], "another cluster, which never takes the old one for its own");

@@ -108,7 +108,7 @@ impl Node {
                 let config = agent::Config { data, run, cgroup_parent, ..agent::Config::default() };
                 if !yes {
                     preview_reset(&config).await.iter().for_each(|warning| output::warn(warning));
-                    return Err(CommandError::Usage("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein cluster backup FILE' first. To proceed, add --yes".into()));
+                    return Err(CommandError::Usage("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein snapshot save FILE' first. To proceed, add --yes".into()));
                 }
                 reset::reset(&config, output::warn)
                     .await

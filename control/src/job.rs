@@ -267,9 +267,14 @@ fn update_suspended_condition(cx: &Context<'_>, job: &Cached, object: &mut Objec
     conditions::set(object, &Condition { name: "Suspended", status, reason, message }, &cx.time());
 }
 
+/// A finished Job is kept at least this long, so that a client that has just created it can still read its result.
+const MIN_TTL_SECONDS: i64 = 5;
+
 /// Deletes a finished Job after `ttlSecondsAfterFinished`. The garbage collector deletes its pods.
 fn delete_after_ttl(cx: &Context<'_>, key: &ObjectKey, job: &Cached, step: &mut Step) {
     let Some(seconds) = Job::of(&job.object).spec().ttl_seconds_after_finished() else { return };
+    let seconds = seconds.max(MIN_TTL_SECONDS);
+
     let expiry = outcome::finished_at(&job.object)
         .and_then(|at| at.checked_add(SignedDuration::from_secs(seconds)).ok());
     match expiry {

@@ -172,13 +172,16 @@ fn a_finished_job_is_deleted_after_its_ttl() {
 }
 
 #[test]
-fn watchers_see_the_result_of_a_job_that_is_deleted_at_once() {
+fn clients_see_the_result_of_a_job_with_a_ttl_of_zero() {
     for (phase, condition) in [("Succeeded", "Complete"), ("Failed", "Failed")] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, json!({"ttlSecondsAfterFinished": 0, "backoffLimit": 0}));
         let began = fixture.view().revision();
         finish_all(&mut fixture, phase);
-        fixture.converge();
+        fixture.advance(3);
+        assert!(crate::conditions::is_true(&fixture.get("Job", "j").unwrap(), condition));
+
+        fixture.advance(3);
         assert!(fixture.get("Job", "j").is_none());
         let view = fixture.view();
         let changes =

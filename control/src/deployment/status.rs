@@ -5,7 +5,7 @@ use api::typed::{ConditionStatus, Deployment};
 use jiff::{SignedDuration, Timestamp};
 
 use super::rolling::Bounds;
-use super::{Rollout, rollback};
+use super::{REVISION, Rollout, rollback};
 use crate::conditions::REPLICA_FAILURE;
 use crate::conditions::{self, Condition};
 use crate::step::Step;
@@ -118,7 +118,15 @@ fn is_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
 /// A rollout stays complete until the template changes: a lost pod does not start a new one.
 fn was_complete(rollout: &Rollout<'_>, counts: &Counts) -> bool {
     let reason = conditions::get(&rollout.object, "Progressing").map(|condition| condition.reason());
-    !rollout.created && reason == Some(COMPLETE) && counts.updated == counts.total && counts.total > 0
+
+    // The set of an earlier template gets a new revision when it becomes the current one again.
+    let is_same_revision = rollout.current.is_some_and(|index| {
+        let set = &rollout.sets[index];
+        set.before
+            .as_ref()
+            .is_some_and(|before| before.annotation(REVISION) == set.object.annotation(REVISION))
+    });
+    is_same_revision && reason == Some(COMPLETE) && counts.updated == counts.total
 }
 
 fn has_progressed(rollout: &Rollout<'_>, counts: &Counts) -> bool {

@@ -187,3 +187,43 @@ fn a_rollback_that_was_announced_in_the_future_is_carried_out() {
     fixture.advance(5);
     assert_eq!(image(&fixture), "nginx:1");
 }
+
+/// Completes a second revision, and then loses all pods while Pod Security rejects their replacements.
+fn completed_without_pods(seconds_later: u64) -> Fixture {
+    let mut fixture = running("RollingUpdate");
+    deploy(&mut fixture, "good", true);
+    fixture.converge();
+    fixture.advance(seconds_later);
+
+    fixture.change("Namespace", "default", |namespace| {
+        namespace.set_label("pod-security.kubernetes.io/enforce", "restricted");
+    });
+    for pod in fixture.active() {
+        fixture.remove(&pod);
+    }
+    fixture.advance(40);
+    assert!(fixture.active().is_empty());
+    fixture
+}
+
+#[test]
+fn a_completed_rollout_does_not_time_out_while_it_has_no_pod() {
+    for seconds_later in [40, 200] {
+        let fixture = completed_without_pods(seconds_later);
+
+        assert_eq!(
+            conditions::get(&web(&fixture), "Progressing").unwrap().reason(),
+            "NewReplicaSetAvailable"
+        );
+        assert_eq!(image(&fixture), "good");
+    }
+}
+
+#[test]
+fn a_return_to_an_earlier_template_can_time_out_without_any_pod() {
+    let mut fixture = completed_without_pods(0);
+    deploy(&mut fixture, "nginx:1", false);
+    fixture.advance(31);
+
+    assert_eq!(conditions::get(&web(&fixture), "Progressing").unwrap().reason(), "ProgressDeadlineExceeded");
+}

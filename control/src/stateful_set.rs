@@ -26,7 +26,7 @@ use super::revisions::{self, History};
 use super::step::admission::Obstacle;
 use super::step::{Context, Step};
 use super::template::NewObject;
-use super::{admission, garbage, nodes, pod_security, queue, removal, template};
+use super::{admission, conditions, garbage, nodes, pod_security, queue, removal, template};
 use order::{Action, Rules, Slot, State};
 
 const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -78,6 +78,23 @@ fn ordinal(set: &Cached, pod: &str) -> Option<i64> {
 
 fn revision(pod: &Cached) -> &str {
     pod.object.label(revisions::LABEL).unwrap_or("")
+}
+
+/// Whether a pod that is unready now was ready before.
+fn has_been_ready(object: &Object) -> bool {
+    let pod = Pod::of(object);
+
+    // Without a readiness probe, a container counts as ready for a moment before each crash.
+    let only_crashes = pod.status().container_statuses().any(|status| {
+        let mut specs = pod.spec().containers();
+        status.state().waiting().reason() == "CrashLoopBackOff"
+            && specs.any(|spec| spec.name() == status.name() && !spec.readiness_probe().exists())
+    });
+
+    // The node's first report sets both times, and only a change of readiness moves the second.
+    let started = pod.status().start_time().timestamp();
+    let changed = conditions::get(object, "Ready").and_then(|ready| ready.last_transition_time().timestamp());
+    !only_crashes && started.is_some() && changed > started
 }
 
 impl<'a> Reconciler<'a> {
@@ -202,6 +219,10 @@ impl<'a> Reconciler<'a> {
                 is_desired: self.is_desired(ordinal),
                 is_stale,
                 may_update: is_stale && self.target(ordinal) == self.history.current(),
+                is_established: is_stale
+                    && pod.is_some_and(|pod| {
+                        revision(pod.1) == self.stable_revision() && has_been_ready(&pod.1.object)
+                    }),
             }
         };
         ordinals.into_iter().map(&mut slot).collect()

@@ -28,6 +28,8 @@ pub struct Slot {
     pub is_stale: bool,
     /// An update may delete its pod even if that is available.
     pub may_update: bool,
+    /// Its pod has worked with the revision from before the update, so it may only be busy while it is unready.
+    pub is_established: bool,
 }
 
 /// The settings from `podManagementPolicy` and `maxUnavailable`.
@@ -83,9 +85,14 @@ fn create_missing(considered: &[Slot]) -> Vec<Action> {
     actions.collect()
 }
 
-/// Replaces outdated pods that are not ready, because they might never become ready.
+/// Replaces outdated pods that are not ready, because they might never become ready. An established pod is
+/// not replaced out of order, and with `OrderedReady` the update waits for it.
 fn replace_unready_stale(considered: &[Slot], desired: &[Slot], rules: Rules) -> Vec<Action> {
-    let is_broken = |slot: &&Slot| slot.state == State::Unready && slot.is_stale;
+    let next_in_order = desired.iter().rfind(|slot| slot.may_update).map(|slot| slot.ordinal);
+    let is_broken = |slot: &&Slot| {
+        let is_due = !rules.is_ordered && next_in_order == Some(slot.ordinal);
+        slot.state == State::Unready && slot.is_stale && (is_due || !slot.is_established)
+    };
     let is_being_replaced = |slot: &&Slot| match slot.state {
         State::Terminating => true,
         State::Unready | State::Ready => !slot.is_stale,
@@ -108,7 +115,7 @@ mod tests {
     use super::*;
 
     /// A letter for each ordinal: `-` absent, `l` terminating, `k` lost, `e` terminated, `u` unready, `r` ready, `a` available. Capitals
-    /// are stale. Ordinals after `|` are removed by a scale-down.
+    /// are stale, and `B` is unready but established. Ordinals after `|` are removed by a scale-down.
     fn actions(slots: &str, is_ordered: bool, max_unavailable: usize) -> String {
         let desired = slots.find('|').unwrap_or(slots.len());
         let slots = slots.replace('|', "");
@@ -119,13 +126,14 @@ mod tests {
                 'l' => State::Terminating,
                 'k' => State::Lost,
                 'e' => State::Terminated,
-                'u' => State::Unready,
+                'u' | 'b' => State::Unready,
                 'r' => State::Ready,
                 _ => State::Available,
             },
             is_desired: index < desired,
             is_stale: letter.is_ascii_uppercase(),
             may_update: letter.is_ascii_uppercase(),
+            is_established: letter == 'B',
         });
         let actions = next(&slots.collect::<Vec<_>>(), Rules { is_ordered, max_unavailable });
         let words = actions.iter().map(|action| match action {
@@ -173,6 +181,20 @@ mod tests {
             ("AAAu", 1, ""),
         ] {
             assert_eq!(actions(slots, false, max_unavailable), expected, "{slots}");
+        }
+    }
+
+    #[test]
+    fn an_established_pod_is_not_replaced_out_of_order() {
+        for (slots, is_ordered, expected) in [
+            ("BAA", true, ""),
+            ("AAB", true, ""),
+            ("BAA", false, ""),
+            ("BBB", false, "-2"),
+            ("BBu", false, ""),
+            ("BBa", false, "-1"),
+        ] {
+            assert_eq!(actions(slots, is_ordered, 1), expected, "{slots}");
         }
     }
 

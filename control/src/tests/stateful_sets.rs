@@ -345,3 +345,48 @@ fn an_ordered_set_does_not_scale_down_while_its_pods_are_unready() {
     fixture.converge();
     assert!(fixture.list("Pod").is_empty());
 }
+
+/// Reports that the node has started a pod now.
+fn set_started(fixture: &mut Fixture, name: &str) {
+    let now = api::duration::rfc3339(fixture.now().wall);
+    fixture.change("Pod", name, |pod| pod.set(&["status", "startTime"], json!(now)));
+}
+
+#[test]
+fn an_update_waits_for_a_busy_pod_and_then_keeps_its_order() {
+    let mut fixture = Fixture::new(&["a"]);
+    fixture.create("StatefulSet", set(3, json!({})));
+    fixture.converge();
+    set_started(&mut fixture, "web-0");
+    fixture.advance(10);
+
+    set_ready(&mut fixture, "web-0", false);
+    set_image(&mut fixture, "2");
+    fixture.advance(600);
+    assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:1");
+
+    set_ready(&mut fixture, "web-0", true);
+    assert_eq!(pods(&fixture), "web-0:1 web-1:1");
+    fixture.converge();
+    assert_eq!(pods(&fixture), "web-0:2 web-1:2 web-2:2");
+}
+
+#[test]
+fn an_update_repairs_a_first_revision_that_never_worked() {
+    for crashes in [false, true] {
+        let mut fixture = Fixture::new(&["a"]);
+        fixture.create("StatefulSet", set(2, json!({})));
+        fixture.settle();
+        set_started(&mut fixture, "web-0");
+        if crashes {
+            fixture.advance(10);
+            let statuses = json!([{"name": "c", "state": {"waiting": {"reason": "CrashLoopBackOff"}}}]);
+            fixture.change("Pod", "web-0", |pod| pod.set(&["status", "containerStatuses"], statuses));
+        }
+        set_ready(&mut fixture, "web-0", false);
+
+        set_image(&mut fixture, "2");
+        fixture.converge();
+        assert_eq!(pods(&fixture), "web-0:2 web-1:2");
+    }
+}

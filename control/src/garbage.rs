@@ -4,6 +4,8 @@
 //! Owners are matched by UID, not by name. Owners of kinds that the controllers do not watch are never
 //! considered gone.
 
+pub mod releases;
+
 use std::collections::BTreeSet;
 
 use api::Object;
@@ -22,6 +24,9 @@ use super::{queue, removal};
 
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
+/// Limits that keep a step within those of the store, whatever references a user has written.
+const MAX_ABSENT_OWNERS: usize = 1_000;
+const MAX_NAME_BYTES: usize = 253;
 
 /// Reconciles one object, both as a dependent and as an owner.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
@@ -39,8 +44,36 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         // An object with another live owner is not deleted. It only loses its reference to this one.
         step.read(owner_key.clone());
         step.put(key.clone(), cached.kind, without_owner(cx, cached, owner));
+    } else {
+        forget_absent_owners(cx, key, cached, &mut step);
     }
     step
+}
+
+/// Removes the references to owners that are gone from an object that has another owner.
+fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
+    let object = &cached.object;
+    let absent: Vec<_> =
+        object.meta().owner_references().filter(|owner| !is_live_owner(cx, *owner)).collect();
+    if absent.is_empty() {
+        return;
+    }
+
+    let mut released = object.clone();
+    for owner in absent.into_iter().take(MAX_ABSENT_OWNERS) {
+        released.edit_meta().owner_references().retain(|reference| reference.uid() != owner.uid());
+
+        // The owner's deletion may only be planned so far.
+        if let Some(kind) = cx.cache.kinds().find(|kind| is_of(owner, kind))
+            && owner.name().len() <= MAX_NAME_BYTES
+        {
+            step.read(ObjectKey::new(kind, object.namespace(), owner.name()));
+        }
+        if owner.is_controller() && policy::stays_fenced(cx, cached) {
+            released.set_annotation(api::FENCING, "true");
+        }
+    }
+    step.put(key.clone(), cached.kind, released);
 }
 
 /// An object's controller, if its selector no longer matches the object. The controller releases it and creates a replacement.

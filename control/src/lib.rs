@@ -78,6 +78,7 @@ pub use volumes::{directory, moves};
 use admission::tickets::Admissions;
 use cache::{Cache, Cached};
 use draft::{Draft, InFlight};
+use garbage::releases::Releases;
 use key::ObjectKey;
 use outages::Outages;
 use queue::{Queue, Work, WorkQueue};
@@ -102,6 +103,7 @@ pub struct Control {
     /// The offset of the wall clock from the monotonic clock when the timers were set.
     clock_offset: i64,
     pending_writes: InFlight,
+    releases: Releases,
     random: Random,
     eviction_paused: bool,
     is_clock_trusted: bool,
@@ -137,6 +139,7 @@ impl Control {
             timers: BTreeSet::new(),
             clock_offset: 0,
             pending_writes: InFlight::default(),
+            releases: Releases::default(),
             random: Random::new(seed),
             eviction_paused: false,
             is_clock_trusted: true,
@@ -193,6 +196,7 @@ impl Control {
     /// in flight.
     pub fn plan(&mut self, view: &View, now: Now, eviction_paused: bool) -> Vec<Batch> {
         self.reload_completed(view);
+        self.releases.prune(&self.pending_writes);
         self.work_queue.check_completed(now.millis, &self.pending_writes);
         self.set_eviction_paused(eviction_paused);
         if std::mem::replace(&mut self.version, view.version()) != view.version() {
@@ -300,7 +304,13 @@ impl Control {
             Work::Volume(key) => vec![volumes::reconcile_volume(&cx, view, key)],
             Work::Priority(key) => vec![priority::reconcile(&cx, key)],
             Work::Schedule => scheduler::run(&cx),
-            Work::Collect(key) => vec![garbage::reconcile(&cx, key)],
+            Work::Collect(key) => {
+                let mut step = garbage::reconcile(&cx, key);
+                if let Some(cached) = cx.cached(key) {
+                    self.releases.guard(key, cached, &mut step);
+                }
+                vec![step]
+            }
             Work::Endpoints(key) if *key == api_service::key() => {
                 vec![api_service::reconcile(&cx, view, key), endpoints::legacy::reconcile(&cx, key)]
             }
@@ -361,6 +371,10 @@ impl Control {
                 self.cache.put(key.clone(), kind, object, revision)
             }
         };
+
+        if let Some(before) = &before {
+            self.releases.record(&key, before, self.cache.get(&key));
+        }
         self.on_change(&key, before.as_ref());
     }
 

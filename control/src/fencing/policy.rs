@@ -180,6 +180,14 @@ pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cac
     }
 }
 
+/// Like [`inherits_fencing`], for a pod whose controller no longer exists.
+pub(crate) fn stays_fenced(cx: &Context<'_>, dependent: &Cached) -> bool {
+    cx.version >= version::CAUTIOUS_FAILOVER
+        && dependent.object.annotation(api::FENCING).is_none()
+        && dependent.pod.as_ref().is_some_and(|pod| !pod.is_terminated())
+        && is_exclusive(cx, &dependent.object)
+}
+
 /// Why a pod waits [`DELAY_SECONDS`] for its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delay {

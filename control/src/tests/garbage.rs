@@ -177,3 +177,57 @@ fn a_cycle_waits_for_its_other_dependents_but_not_for_one_with_a_second_owner() 
     assert!(fixture.get("ConfigMap", "a").is_none() && fixture.get("ConfigMap", "b").is_none());
     assert_eq!(fixture.get("ConfigMap", "shared").unwrap().list("/metadata/ownerReferences").len(), 1);
 }
+
+#[test]
+fn the_reference_to_an_absent_owner_is_removed() {
+    let mut fixture = Fixture::new(&[]);
+    for name in ["gone", "stays", "shared"] {
+        fixture.create("ConfigMap", json!({"metadata": {"name": name}, "data": {"k": "v"}}));
+    }
+    set_owners(&mut fixture, "ConfigMap", "shared", &["gone", "stays"]);
+    fixture.settle();
+
+    fixture.delete("ConfigMap", "gone", None);
+    fixture.settle();
+    let shared = fixture.get("ConfigMap", "shared").unwrap();
+    let owners: Vec<_> = shared.meta().owner_references().map(|owner| owner.name()).collect();
+    assert_eq!(owners, ["stays"]);
+    assert_eq!(shared.text("/data/k"), "v");
+    assert_eq!(fixture.settle(), 0);
+}
+
+#[test]
+fn an_owner_outlives_the_references_to_it_when_their_removal_is_rejected() {
+    const DEPENDENTS: usize = 600;
+
+    for (finalizer, owners) in [("foregroundDeletion", &["owner", "other"][..]), ("orphan", &["owner"])] {
+        let mut fixture = Fixture::new(&[]);
+        for name in owners {
+            fixture.create("ConfigMap", json!({"metadata": {"name": name}}));
+        }
+        let names: Vec<_> = (0..DEPENDENTS).map(|number| format!("d{number}")).collect();
+        for name in &names {
+            fixture.create("ConfigMap", json!({"metadata": {"name": name}}));
+            set_owners(&mut fixture, "ConfigMap", name, owners);
+        }
+        fixture.settle();
+        fixture.delete("ConfigMap", "owner", Some(finalizer));
+
+        // Each time, another client updates a dependent while several rounds are in flight.
+        for attempt in 0..5 {
+            let batches: Vec<_> = (0..3).flat_map(|_| fixture.plan()).collect();
+            fixture.change("ConfigMap", "d0", |map| map.set_label("attempt", &attempt.to_string()));
+            for batch in batches {
+                fixture.apply(batch);
+            }
+            assert!(fixture.get("ConfigMap", "owner").is_some(), "{finalizer}, attempt {attempt}");
+        }
+
+        fixture.advance(10);
+        assert!(fixture.get("ConfigMap", "owner").is_none(), "{finalizer}");
+        for name in &names {
+            let dependent = fixture.get("ConfigMap", name).unwrap();
+            assert_eq!(dependent.list("/metadata/ownerReferences").len(), owners.len() - 1);
+        }
+    }
+}

@@ -14,6 +14,7 @@ use super::conditions;
 use super::default_objects::create;
 use super::endpoints::{self, with_endpoints};
 use super::health::Health;
+use super::ingress_hosts;
 use super::key::ObjectKey;
 use super::step::{Context, Step};
 
@@ -23,7 +24,7 @@ const SERVED: &str = "skein.dev/served";
 /// Updates the shared objects, and the status of `only` or else of every Ingress.
 pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
     let all = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object);
-    let is_managed = |object: &Object| ingress::is_ours(object, all(IngressClass::KIND));
+    let is_managed = |object: &Object| ingress_hosts::is_served(object, all(IngressClass::KIND));
     let is_listening = |node: &&Object| {
         Health::of(node) == Health::Healthy
             && conditions::is_true(node, "Ready")
@@ -70,8 +71,8 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
             object.edit_meta().annotations().key(SERVED).remove();
             Ingress::edit(&mut object).status().load_balancer().set_json(json!({}));
         }
-        if let Some(class) =
-            ingress::deciding_class(&object, all(IngressClass::KIND)).filter(|_| !is_managed(&object))
+        if let Some(class) = ingress::deciding_class(&object, all(IngressClass::KIND))
+            && !ingress::is_ours(&object, all(IngressClass::KIND))
         {
             let message = format!(
                 "skein no longer serves this Ingress, because IngressClass {} gives it to the controller {}: \
@@ -89,6 +90,29 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         None => cx.cache.of_kind(Ingress::KIND).filter_map(update).collect(),
     };
     std::iter::once(step).chain(statuses).collect()
+}
+
+/// If the step deletes this object and it is an IngressClass, withholds Ingresses as the API server would.
+pub fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cached, step: &mut Step) {
+    let is_removed = step.writes.iter().any(|(written, write)| written == key && write.object.is_none());
+    if class.kind != IngressClass::KIND || !is_removed {
+        return;
+    }
+
+    let all = |kind: &Kind| cx.cache.of_kind(kind).map(|(_, cached)| &cached.object).collect::<Vec<_>>();
+    let before = all(IngressClass::KIND);
+    let after: Vec<_> = before.iter().copied().filter(|other| other.name() != class.object.name()).collect();
+    let withheld = ingress_hosts::withhold(&all(Ingress::KIND), &before, &after, |namespace, name| {
+        let service = cx.cached(&ObjectKey::new(Service::KIND, namespace, name));
+        service.is_some_and(|service| ingress_hosts::leaves_namespace(&service.object))
+    });
+
+    for object in withheld {
+        step.put(ObjectKey::new(Ingress::KIND, object.namespace(), object.name()), Ingress::KIND, object);
+    }
+
+    // A check that still saw the class then starts again.
+    step.raw_deletes.push(ingress_hosts::LOCK.into());
 }
 
 fn ports() -> Vec<Value> {

@@ -30,6 +30,7 @@ pub mod fencing;
 pub mod forecast;
 mod garbage;
 pub mod health;
+pub mod ingress_hosts;
 mod ingresses;
 mod job;
 mod key;
@@ -308,6 +309,7 @@ impl Control {
                 let mut step = garbage::reconcile(&cx, key);
                 if let Some(cached) = cx.cached(key) {
                     self.releases.guard(key, cached, &mut step);
+                    ingresses::guard_class_removal(&cx, key, cached, &mut step);
                 }
                 vec![step]
             }

@@ -17,6 +17,7 @@ mod fixture;
 mod forecast;
 mod garbage;
 mod indexed_jobs;
+mod ingress_hosts;
 mod job_counts;
 mod jobs;
 mod ownership;

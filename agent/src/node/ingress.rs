@@ -17,6 +17,7 @@ use api::kinds::Kind;
 use api::network::SETTINGS_NAMESPACE;
 use api::typed::{EndpointSlice, Ingress, IngressClass, Namespace, Node, Secret, Service};
 use api::{Object, ingress};
+use control::ingress_hosts;
 use raft_store::View;
 
 use crate::cluster::Cluster;
@@ -68,7 +69,17 @@ impl Ingresses {
     fn served(&self, key: &Key) -> Option<&Object> {
         self.objects
             .get(key)
-            .filter(|one| ingress::is_ours(one, self.classes.all()) && !ingress::is_canary(one))
+            .filter(|one| ingress_hosts::is_served(one, self.classes.all()) && !ingress::is_canary(one))
+    }
+
+    /// The reason and message for an Ingress that no controller serves.
+    fn why_unserved(&self, key: &Key) -> Option<(&'static str, String)> {
+        let object = self.objects.get(key)?;
+        if ingress::is_ours(object, self.classes.all()) {
+            Some(("Withheld", ingress_hosts::withheld_message(object)?))
+        } else {
+            Some(("UnknownClass", ingress::unknown_class(object, self.classes.all())?))
+        }
     }
 
     /// The oldest first.

@@ -136,7 +136,10 @@ impl Objects {
             let plan = TransactionBuilder::new().expect_revision(&target.key(), entry.mod_revision().0);
             let plan = spent.into_iter().fold(plan, budget::write);
             let (plan, answer) = match verdict {
-                Verdict::Remove => (release(target, &object, plan), None),
+                Verdict::Remove => {
+                    let plan = (Rules::of(target.kind).on_removal)(&object, &view, plan)?;
+                    (release(target, &object, plan), None)
+                }
                 Verdict::Keep(kept) => (plan.put(&target.key(), kept.to_vec()), Some(kept)),
             };
             match hooks.commit((&view, attempt), plan, Some(&object), None).await? {

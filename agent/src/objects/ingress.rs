@@ -1,15 +1,98 @@
 //! The API rules of Ingresses, their classes and their certificates.
 
+use std::sync::Arc;
+
 use api::errors::ApiError;
 use api::ingress::{self, REPLACES_TRAEFIK, TRAEFIK};
-use api::typed::{Certificate, Ingress, IngressClass, Issuer};
-use api::{Kind, Object};
+use api::typed::{Certificate, Ingress, IngressClass, Issuer, Service};
+use api::{Kind, Object, keys};
+use control::ingress_hosts::{self, LOCK};
 use raft_store::{View, version};
 
-use crate::store::all;
+use crate::store::{TransactionBuilder, all, shared_object};
+
+/// What fits into the transaction of a class, in Ingresses and in their bytes.
+const MAX_WITHHELD: usize = 1_000;
+const MAX_WITHHELD_BYTES: usize = 2 << 20;
+/// The number of withheld Ingresses that a response names.
+const MAX_WARNINGS: usize = 10;
+
+pub(super) fn borrowed(objects: &[Arc<Object>]) -> Vec<&Object> {
+    objects.iter().map(|object| &**object).collect()
+}
+
+/// Completes an Ingress, and makes concurrent checks of hosts start again if it affects them.
+pub fn admit_ingress(old: Option<&Object>, new: &mut Object, view: &View) -> TransactionBuilder {
+    mark_traefik(old, new, view);
+
+    let plan = TransactionBuilder::new();
+    if ingress_hosts::changes_claim(old, new) { plan.put(LOCK, view.revision().0.to_string()) } else { plan }
+}
+
+/// The operations that accompany the write of a class.
+pub fn admit_class(class: &Object, view: &View) -> Result<TransactionBuilder, ApiError> {
+    // Removing the last finalizer deletes it.
+    let remains = !class.is_deleting() || !class.finalizers().is_empty();
+    change_class(class.name(), remains.then_some(class), view, TransactionBuilder::new())
+}
+
+/// Adds the marks for the Ingresses that must not become served when a class is replaced by `new`, or deleted.
+pub fn change_class(
+    name: &str,
+    new: Option<&Object>,
+    view: &View,
+    plan: TransactionBuilder,
+) -> Result<TransactionBuilder, ApiError> {
+    let mut plan =
+        plan.expect_unchanged(LOCK, view.get(LOCK.as_bytes())).put(LOCK, view.revision().0.to_string());
+    let mut bytes = 0;
+
+    for (index, ingress) in to_withhold(name, new, view).into_iter().enumerate() {
+        let ingress = ingress.without_resource_version();
+        let value = ingress.to_vec();
+        bytes += value.len();
+        if index >= MAX_WITHHELD || bytes > MAX_WITHHELD_BYTES {
+            return Err(ApiError::Forbidden(format!(
+                "this change of IngressClass {name} gives skein too many Ingresses that reach beyond their \
+                 namespaces, such as {}/{}: delete them, or approve them with 'ingressClassName: skein'",
+                ingress.namespace(),
+                ingress.name()
+            )));
+        }
+
+        let key = keys::object(Ingress::KIND, ingress.namespace(), ingress.name());
+        plan = plan.expect_unchanged(&key, view.get(key.as_bytes())).put(&key, value);
+    }
+    Ok(plan)
+}
+
+fn to_withhold(class: &str, new: Option<&Object>, view: &View) -> Vec<Object> {
+    let classes = all(view, IngressClass::KIND, None);
+    let before = borrowed(&classes);
+    let mut after: Vec<&Object> =
+        before.iter().copied().filter(|one| one.name() != class).chain(new).collect();
+    after.sort_by_key(|one| one.name());
+
+    let ingresses = all(view, Ingress::KIND, None);
+    ingress_hosts::withhold(&borrowed(&ingresses), &before, &after, |namespace, name| {
+        let service =
+            view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
+        service.is_some_and(|service| ingress_hosts::leaves_namespace(&service))
+    })
+}
+
+/// Warns about the Ingresses that are not served with this class, whether or not it is stored yet.
+pub fn class_warnings(class: &Object, view: &View) -> Vec<String> {
+    let stored = all(view, Ingress::KIND, None);
+    let planned = to_withhold(class.name(), Some(class), view);
+    let own = borrowed(&stored).into_iter().filter(|one| ingress::is_ours(one, std::iter::once(class)));
+
+    let withheld = planned.iter().chain(own).filter_map(ingress_hosts::withheld_message);
+    withheld.take(MAX_WARNINGS).chain(takeover_warnings(class, view)).collect()
+}
 
 /// Marks an Ingress that newly asks for Traefik while Traefik is not installed. An update keeps the mark.
-pub fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
+fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
     if ingress::class(new) != TRAEFIK || new.annotation(REPLACES_TRAEFIK).is_some() {
         return;
     }
@@ -27,7 +110,7 @@ pub fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
 }
 
 /// Warns about the Ingresses that a class takes away from the built-in proxy.
-pub fn class_warnings(class: &Object, view: &View) -> Vec<String> {
+fn takeover_warnings(class: &Object, view: &View) -> Vec<String> {
     let stored = all(view, IngressClass::KIND, None);
     // The change may already be stored.
     let others = stored.iter().map(|one| &**one).filter(|one| one.name() != class.name());

@@ -12,7 +12,9 @@ use raft_store::{View, version};
 use serde_json::json;
 
 use super::delete::DeleteOptions;
-use super::ingress::{certificate_warnings, check_issuer_version, class_warnings, mark_traefik};
+use super::ingress::{
+    admit_class, admit_ingress, certificate_warnings, change_class, check_issuer_version, class_warnings,
+};
 use super::{definition, dns, holds, namespace, network, pod, priority, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
@@ -37,6 +39,8 @@ pub struct Rules {
     pub warnings: fn(&Object, &str, &View) -> Vec<String>,
     /// The keys that are deleted with it.
     pub allocations: fn(&Object) -> Vec<String>,
+    /// Adds the writes to other objects that a DELETE needs if it removes this one.
+    pub on_removal: fn(&Object, &View, TransactionBuilder) -> Result<TransactionBuilder, ApiError>,
     /// Whether an object of this name may be deleted.
     pub is_deletable: fn(&str) -> bool,
     /// The objects that use it, which must be deleted first.
@@ -62,6 +66,7 @@ const BASE: Rules = Rules {
         Vec::from_iter(api::alternatives::warning(group, object.kind()))
     },
     allocations: |_| Vec::new(),
+    on_removal: |_, _, plan| Ok(plan),
     is_deletable: |_| true,
     users: |_, _| Vec::new(),
     propagation: "Background",
@@ -92,17 +97,20 @@ static RULES: [Rules; 34] = [
     Rules {
         kind: typed::Ingress::ID,
         prepare: |object| object.0["status"] = json!({"loadBalancer": {}}),
-        allocate: |old, new, view, _| {
-            mark_traefik(old, new, view);
-            Ok(TransactionBuilder::new())
-        },
+        allocate: |old, new, view, _| Ok(admit_ingress(old, new, view)),
         warnings: |object, namespace, view| {
             [ingress::Routes::faults_of(object.clone()), network::shared_hosts(object, namespace, view)]
                 .concat()
         },
         ..BASE
     },
-    Rules { kind: typed::IngressClass::ID, warnings: |class, _, view| class_warnings(class, view), ..BASE },
+    Rules {
+        kind: typed::IngressClass::ID,
+        allocate: |_, new, view, _| admit_class(new, view),
+        on_removal: |class, view, plan| change_class(class.name(), None, view, plan),
+        warnings: |class, _, view| class_warnings(class, view),
+        ..BASE
+    },
     ISSUER,
     Rules { kind: typed::ClusterIssuer::ID, ..ISSUER },
     Rules {

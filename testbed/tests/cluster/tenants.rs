@@ -105,6 +105,7 @@ fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
     private_images_need_access(ann);
     images_pulled_by_others_need_credentials(ann);
     ingresses_stay_within_the_namespace(ann);
+    a_change_of_classes_gives_away_no_host(ann);
 
     let leader = world.status(ann.host).unwrap()["leader"].clone();
     world.bed.hosts().iter().find(|host| leader == host.name()).unwrap().kill(Kind::Silent).unwrap();
@@ -301,6 +302,7 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
         let paths = json!([{"path": format!("/{name}"), "pathType": "Prefix", "backend": backend}]);
         json!({"metadata": {"name": name}, "spec": {"rules": [{"host": host, "http": {"paths": paths}}]}})
     };
+    ann.may_not("POST", INGRESSES, &ingress("first", "", "web"), "specify a host");
     let others = INGRESSES.replace("/ann/", "/default/");
     ann.world.api(ann.host).post(&others, &ingress("shop", "shop.example", "shop")).unwrap();
     ann.may_not("POST", INGRESSES, &ingress("a", "shop.example", "web"), "is used in another namespace");
@@ -313,4 +315,63 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
     ann.may("POST", SERVICES, &alias("later", "web.ann.svc.cluster.local"));
     ann.may("POST", SERVICES, &alias("earlier", foreign));
     ann.may_not("POST", INGRESSES, &ingress("b", "ann.example", "earlier"), why);
+}
+
+/// An Ingress for the path `/NAME` with a certificate, whose backend does not exist.
+fn ingress_of_class(name: &str, class: &str, host: &str) -> Value {
+    let backend = json!({"service": {"name": "absent", "port": {"number": 80}}});
+    let paths = json!([{"path": format!("/{name}"), "pathType": "Prefix", "backend": backend}]);
+    let annotations =
+        json!({"cert-manager.io/issuer": "own", "nginx.ingress.kubernetes.io/ssl-redirect": "false"});
+
+    json!({"metadata": {"name": name, "annotations": annotations}, "spec": {
+        "ingressClassName": class,
+        "rules": [{"host": host, "http": {"paths": paths}}],
+        "tls": [{"hosts": [host], "secretName": name}],
+    }})
+}
+
+/// The namespace `default` has the host `shop.example`.
+fn a_change_of_classes_gives_away_no_host(ann: Ann<'_>) {
+    let api = ann.world.api(ann.host);
+    let apply_class = |name: &str, controller: &str| {
+        let class = json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+            "metadata": {"name": name}, "spec": {"controller": controller}});
+        ann.sh(&format!("echo '{class}' | skein apply -f -"))
+    };
+    let status = |host: &str, name: &str| {
+        let address = ann.world.host(ann.host).address();
+        ann.sh(&format!("curl -so /dev/null -w '%{{http_code}}' -H 'Host: {host}' {address}/{name} || true"))
+    };
+    let has_certificate = |name: &str| api.get(&format!("{NAMESPACE}/secrets/{name}")).is_ok();
+
+    let issuer = json!({"metadata": {"name": "own"}, "spec": {"selfSigned": {}}});
+    api.post("/apis/cert-manager.io/v1/namespaces/ann/issuers", &issuer).unwrap();
+    apply_class("nginx", "example.com/other");
+    ann.may("POST", INGRESSES, &ingress_of_class("by-creation", "public", "shop.example"));
+    ann.may("POST", INGRESSES, &ingress_of_class("by-deletion", "nginx", "shop.example"));
+    ann.may("POST", INGRESSES, &ingress_of_class("harmless", "public", "blog.example"));
+
+    let waiting = ingress_of_class("waiting", "public", "soon.example");
+    api.post(&INGRESSES.replace("/ann/", "/default/"), &waiting).unwrap();
+    ann.may_not("POST", INGRESSES, &ingress_of_class("early", "skein", "soon.example"), "another namespace");
+
+    ann.sh("skein delete ingressclass nginx");
+    let warnings = apply_class("public", "skein.dev/ingress");
+    assert!(warnings.contains("ann/by-creation is not served"), "{warnings}");
+    ann.world.until("the harmless Ingress is served", || {
+        status("blog.example", "harmless") == "503" && has_certificate("harmless")
+    });
+    ann.until_shown(&format!("{NAMESPACE}/events"), "Withheld");
+
+    for name in ["by-creation", "by-deletion"] {
+        assert_eq!(status("shop.example", name), "404");
+        assert!(!has_certificate(name));
+
+        let approval = json!({"metadata": {"annotations": {"skein.dev/withheld": null}}});
+        ann.may_not("PATCH", &format!("{INGRESSES}/{name}"), &approval, "another namespace");
+    }
+
+    ann.sh("skein annotate ingress -n ann by-creation skein.dev/withheld-");
+    ann.world.until("the approved Ingress is served", || status("shop.example", "by-creation") == "503");
 }

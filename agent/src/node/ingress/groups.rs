@@ -109,9 +109,8 @@ impl Groups {
         let (mut changed, mut stale) = (self.ingresses.follow(view), self.with_changed_secrets(view));
         stale.extend(changed.iter().flat_map(|key| self.readers_of(key)));
         changed.retain(|key| {
-            let ingress = self.ingresses.objects.get(key);
-            match ingress.and_then(|one| ingress::unknown_class(one, self.ingresses.classes.all())) {
-                Some(why) => self.unserved.insert(key.clone(), (key.clone(), "UnknownClass", why)),
+            match self.ingresses.why_unserved(key) {
+                Some((reason, why)) => self.unserved.insert(key.clone(), (key.clone(), reason, why)),
                 None => self.unserved.remove(key),
             };
             self.ingresses.served(key).is_some()

@@ -1,0 +1,197 @@
+//! Decides which namespace may use an Ingress host.
+//!
+//! An Ingress is checked at the moment at which it becomes served. If its own write causes that, the API server asks
+//! [`Hosts::conflicts`] and may refuse the write. If a change of IngressClasses does, the same transaction marks the
+//! Ingresses that [`withhold`] returns. Removing that mark is a write of the first kind.
+
+use std::collections::BTreeSet;
+
+use api::typed::{Ingress, Service};
+use api::{Object, ingress};
+
+/// The annotation that keeps an Ingress from being served. Its value is the reason.
+pub const WITHHELD: &str = "skein.dev/withheld";
+/// Every write that these checks depend on also writes this key, so that two cannot pass them concurrently.
+pub const LOCK: &str = "a/ingresses";
+
+/// Whether the built-in proxy serves an Ingress, and issues its certificates.
+pub fn is_served<'a>(object: &Object, classes: impl Iterator<Item = &'a Object>) -> bool {
+    object.annotation(WITHHELD).is_none() && ingress::is_ours(object, classes)
+}
+
+/// Whether a write changes what an Ingress asks for, or with which classes it is served.
+pub fn changes_claim(old: Option<&Object>, new: &Object) -> bool {
+    let Some(old) = old else { return true };
+    let switches = [WITHHELD, ingress::REPLACES_TRAEFIK];
+
+    hosts(old) != hosts(new)
+        || backends(old) != backends(new)
+        || ingress::class(old) != ingress::class(new)
+        || switches.iter().any(|name| old.annotation(name) != new.annotation(name))
+}
+
+/// The hosts that one Ingress asks for.
+struct Claim<'a> {
+    ingress: &'a Object,
+    hosts: BTreeSet<&'a str>,
+    is_served: bool,
+}
+
+/// A host that would get requests which are meant for an Ingress of another namespace.
+pub struct Conflict<'a> {
+    pub host: &'a str,
+    pub other: &'a Object,
+}
+
+/// The hosts of all Ingresses, served or not.
+pub struct Hosts<'a>(Vec<Claim<'a>>);
+
+impl<'a> Hosts<'a> {
+    pub fn new(ingresses: &[&'a Object], classes: &[&Object]) -> Hosts<'a> {
+        let claims = ingresses.iter().map(|&ingress| Claim {
+            ingress,
+            hosts: hosts(ingress),
+            is_served: is_served(ingress, classes.iter().copied()),
+        });
+        Hosts(claims.collect())
+    }
+
+    fn served(&self) -> impl Iterator<Item = &Claim<'a>> {
+        self.0.iter().filter(|claim| claim.is_served)
+    }
+
+    /// The conflicts that serving these hosts for an Ingress would add.
+    pub fn conflicts(&self, ingress: &Object, mut wanted: BTreeSet<&'a str>) -> Vec<Conflict<'a>> {
+        let namespace = ingress.namespace();
+        for own in self.served().filter(|claim| claim.ingress.namespace() == namespace) {
+            wanted.retain(|host| host.is_empty() || !own.hosts.contains(host));
+        }
+
+        let mut conflicts = Vec::new();
+        for other in self.0.iter().filter(|claim| claim.ingress.namespace() != namespace) {
+            for &host in &wanted {
+                let mut overlapping = other.hosts.iter().filter(|taken| overlaps(host, taken));
+                if overlapping.any(|taken| other.is_served || self.reserves(other.ingress, taken, ingress)) {
+                    conflicts.push(Conflict { host, other: other.ingress });
+                }
+            }
+        }
+        conflicts
+    }
+
+    /// Whether an Ingress that is not served keeps a host from `rival`. It has passed no check, so it does not if
+    /// the host is already served for another namespace, or if the rival asked first.
+    fn reserves(&self, unserved: &Object, host: &str, rival: &Object) -> bool {
+        let created = |object: &Object| object.meta().creation_timestamp().timestamp();
+        // An edited Ingress may have got the host at any time since its creation.
+        if rival.generation() == 1 && created(rival) < created(unserved) {
+            return false;
+        }
+
+        let mut foreign = self.served().filter(|claim| claim.ingress.namespace() != unserved.namespace());
+        !foreign.any(|claim| claim.hosts.iter().any(|taken| overlaps(host, taken)))
+    }
+}
+
+/// The Ingresses that must not become served when the classes change from `before` to `after`, with their mark.
+/// `is_external` tells for a namespace and a name whether that Service [`leaves_namespace`].
+pub fn withhold(
+    ingresses: &[&Object],
+    before: &[&Object],
+    after: &[&Object],
+    is_external: impl Fn(&str, &str) -> bool,
+) -> Vec<Object> {
+    let all = Hosts::new(ingresses, before);
+    let will_be_served = |ingress: &Object| is_served(ingress, after.iter().copied());
+
+    let mut withheld = Vec::new();
+    for claim in all.0.iter().filter(|claim| !claim.is_served && will_be_served(claim.ingress)) {
+        let ingress = claim.ingress;
+        let mut conflicts = all.conflicts(ingress, claim.hosts.clone()).into_iter();
+        // A catch-all takes nothing from the Ingresses of another controller.
+        let conflict = conflicts.find(|conflict| !conflict.host.is_empty() || will_be_served(conflict.other));
+        let external = backends(ingress).into_iter().find(|name| is_external(ingress.namespace(), name));
+
+        let reason = match (conflict, external) {
+            (Some(Conflict { host: "", .. }), _) => {
+                "it applies to all hosts, including those of other namespaces".into()
+            }
+            (Some(Conflict { host, .. }), _) => format!("host {host} is used in another namespace"),
+            (None, Some(name)) => format!("Service {name} has an external name outside the namespace"),
+            (None, None) => continue,
+        };
+        let mut marked = ingress.clone();
+        marked.set_annotation(WITHHELD, &reason);
+        withheld.push(marked);
+    }
+    withheld
+}
+
+/// Why an Ingress is withheld, with the remedy.
+pub fn withheld_message(ingress: &Object) -> Option<String> {
+    let reason = ingress.annotation(WITHHELD)?;
+    let namespace = ingress.namespace();
+    let name = ingress.name();
+
+    Some(format!(
+        "Ingress {namespace}/{name} is not served, because {reason}: correct that, or have an administrator approve \
+         it, and run 'skein annotate ingress -n {namespace} {name} {WITHHELD}-'"
+    ))
+}
+
+/// Whether a Service has an external name other than that of a Service in its namespace.
+pub fn leaves_namespace(service: &Object) -> bool {
+    let name = external_name(service);
+    let inside = name.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
+    let home = inside.and_then(|inside| inside.split_once('.')).map(|(_, home)| home);
+
+    !name.is_empty() && home != Some(service.namespace())
+}
+
+/// The proxy follows it whatever the Service's type is.
+pub fn external_name(service: &Object) -> &str {
+    Service::of(service).spec().external_name()
+}
+
+/// The hosts of an Ingress's rules and certificates. The empty one stands for all.
+pub fn hosts(ingress: &Object) -> BTreeSet<&str> {
+    let spec = Ingress::of(ingress).spec();
+    let is_default = spec.rules().is_empty() || spec.tls().any(|entry| entry.hosts().is_empty());
+    let named = spec.rules().map(|rule| rule.host()).chain(spec.tls().flat_map(|entry| entry.hosts()));
+    named.chain(is_default.then_some("")).collect()
+}
+
+pub fn backends(ingress: &Object) -> BTreeSet<&str> {
+    let spec = Ingress::of(ingress).spec();
+    let of_rules = spec.rules().flat_map(|rule| rule.http().paths()).map(|path| path.backend());
+    of_rules.chain([spec.default_backend()]).map(|backend| backend.service().name()).collect()
+}
+
+/// Whether a new host would get requests for one that is taken. A catch-all does not reserve the named hosts.
+fn overlaps(new: &str, taken: &str) -> bool {
+    // As in the proxy, which drops the asterisk of a wildcard.
+    let [new, taken] = [new, taken].map(|host| host.trim_start_matches('*'));
+    let covers = |wildcard: &str, host: &str| host.find('.').is_some_and(|dot| host[dot..] == *wildcard);
+    new.is_empty() || new == taken || covers(new, taken) || covers(taken, new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_overlap_as_the_proxy_matches_them() {
+        for (new, taken, expected) in [
+            ("a.example", "a.example", true),
+            ("a.example", "*.example", true),
+            ("*.example", "a.example", true),
+            ("*", "a.example", true),
+            ("", "a.example", true),
+            ("a.example", "", false),
+            ("a.example", "b.example", false),
+            ("a.b.example", "*.example", false),
+        ] {
+            assert_eq!(overlaps(new, taken), expected, "{new} {taken}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests which Ingresses a change of IngressClasses withholds.
+
+use api::Object;
+use api::ingress::CONTROLLER;
+use serde_json::json;
+
+use super::fixture::Fixture;
+use crate::ingress_hosts::{Hosts, WITHHELD, hosts, withhold};
+
+const FOREIGN: &str = "example.com/other";
+
+fn ingress(namespace: &str, class: &str, host: &str, created_second: u8) -> Object {
+    let created = format!("2026-01-01T00:00:{created_second:02}Z");
+    Object(json!({
+        "metadata": {"name": "web", "namespace": namespace, "generation": 1, "creationTimestamp": created},
+        "spec": {"ingressClassName": class, "rules": [{"host": host}]},
+    }))
+}
+
+fn class(name: &str, controller: &str, is_default: bool) -> Object {
+    let annotations = json!({"ingressclass.kubernetes.io/is-default-class": is_default.to_string()});
+    Object(
+        json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"controller": controller}}),
+    )
+}
+
+/// The namespaces of the withheld Ingresses.
+fn withheld(ingresses: &[&Object], before: &[&Object], after: &[&Object]) -> String {
+    let marked = withhold(ingresses, before, after, |_, service| service == "external");
+    marked.iter().map(Object::namespace).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn no_change_of_classes_gives_away_a_served_host() {
+    let owner = ingress("owner", "skein", "shop.test", 2);
+    let ours = class("nginx", CONTROLLER, false);
+    let foreign = class("nginx", FOREIGN, false);
+    let foreign_default = class("nginx", FOREIGN, true);
+    let our_default = class("edge", CONTROLLER, true);
+
+    for (change, name, before, after) in [
+        ("created", "edge", vec![], vec![&our_default]),
+        ("deleted", "nginx", vec![&foreign], vec![]),
+        ("replaced", "nginx", vec![&foreign], vec![&ours]),
+        ("no longer the default", "", vec![&foreign_default], vec![&foreign]),
+        ("made the default", "", vec![&foreign_default], vec![&our_default, &foreign_default]),
+    ] {
+        for (host, expected) in [("shop.test", "rival"), ("*.test", "rival"), ("", "rival"), ("own.test", "")]
+        {
+            let rival = ingress("rival", name, host, 1);
+            assert_eq!(withheld(&[&owner, &rival], &before, &after), expected, "{change}: {host}");
+        }
+    }
+}
+
+#[test]
+fn certificates_and_external_backends_are_checked_too() {
+    let owner = ingress("owner", "skein", "shop.test", 1);
+    for (field, value) in [
+        ("tls", json!([{"hosts": ["shop.test"]}])),
+        ("defaultBackend", json!({"service": {"name": "external"}})),
+    ] {
+        let mut rival = ingress("rival", "edge", "own.test", 2);
+        rival.0["spec"][field] = value;
+        assert_eq!(withheld(&[&owner, &rival], &[], &[&class("edge", CONTROLLER, false)]), "rival");
+    }
+}
+
+#[test]
+fn a_host_that_is_already_shared_stays_shared() {
+    let first = ingress("a", "nginx", "shop.test", 1);
+    let second = ingress("b", "nginx", "shop.test", 2);
+    let third = ingress("b", "edge", "shop.test", 3);
+    let after = [&class("edge", CONTROLLER, true), &class("nginx", CONTROLLER, false)];
+
+    assert_eq!(withheld(&[&first, &second, &third], &[], &after), "");
+}
+
+#[test]
+fn of_two_waiting_ingresses_only_one_that_provably_asked_first_is_served() {
+    let mut first = ingress("a", "edge", "shop.test", 1);
+    let second = ingress("b", "edge", "shop.test", 2);
+    let after = [&class("edge", CONTROLLER, false)];
+    assert_eq!(withheld(&[&first, &second], &[], &after), "b");
+
+    first.edit_meta().generation().set(2);
+    assert_eq!(withheld(&[&first, &second], &[], &after), "a b");
+}
+
+#[test]
+fn a_waiting_ingress_reserves_only_hosts_that_it_could_get() {
+    let served = ingress("a", "skein", "shop.test", 1);
+    let waiting = ingress("b", "edge", "*.test", 2);
+    let new = ingress("a", "skein", "blog.test", 3);
+
+    assert_eq!(Hosts::new(&[&waiting], &[]).conflicts(&new, hosts(&new)).len(), 1);
+    assert!(Hosts::new(&[&served, &waiting], &[]).conflicts(&new, hosts(&new)).is_empty());
+}
+
+#[test]
+fn a_class_that_the_garbage_collector_removes_gives_away_no_host() {
+    let mut fixture = Fixture::new(&[]);
+    fixture.create("IngressClass", class("nginx", FOREIGN, false).0);
+    fixture.create("Ingress", ingress("owner", "skein", "shop.test", 1).0);
+    fixture.create("Ingress", ingress("default", "nginx", "shop.test", 2).0);
+
+    fixture.delete("IngressClass", "nginx", Some("foregroundDeletion"));
+    fixture.settle();
+    assert!(fixture.get("IngressClass", "nginx").is_none());
+    assert!(fixture.get("Ingress", "web").unwrap().annotation(WITHHELD).is_some());
+}

@@ -175,9 +175,14 @@ impl StreamOptions {
         );
         let stream = client.upgrade(&path, "skein-exec").await?;
         let (reader, mut writer) = tokio::io::split(stream);
-        let (frames, mut to_send) = mpsc::channel::<ExecFrame>(4);
+        let (frames, mut to_send) = mpsc::channel(4);
+        let (leave, left) = oneshot::channel();
         start(async move {
-            while let Some(frame) = to_send.recv().await {
+            while let Some(next) = to_send.recv().await {
+                let Outgoing::Frame(frame) = next else {
+                    let _ = leave.send(());
+                    break;
+                };
                 if write_frame(&mut writer, &frame).await.is_err() {
                     break;
                 }
@@ -190,9 +195,8 @@ impl StreamOptions {
         if self.tty {
             start(follow_size(frames.clone()));
         }
-        let (leave, left) = oneshot::channel();
         if self.stdin {
-            start(pass_input(frames, (self.tty && what == "attach").then_some(leave)));
+            start(pass_input(frames, self.tty && what == "attach"));
         }
         tokio::select! {
             code = show_output(reader, self) => code.map(Some),
@@ -224,8 +228,14 @@ async fn show_output(
     Err(ClientError::Broken("the agent or the container's node stopped or is unreachable".into()).into())
 }
 
-/// Forwards standard input. `leave` is notified of Ctrl-P Ctrl-Q.
-async fn pass_input(frames: mpsc::Sender<ExecFrame>, mut leave: Option<oneshot::Sender<()>>) {
+enum Outgoing {
+    Frame(ExecFrame),
+    /// Queued behind the input, so that everything typed before it is sent.
+    Detach,
+}
+
+/// Forwards standard input, up to Ctrl-P Ctrl-Q if `may_detach` is set.
+async fn pass_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
     let mut keys = Vec::new();
     let mut input = tokio::io::stdin();
     let mut buffer = vec![0u8; 16 << 10];
@@ -233,24 +243,25 @@ async fn pass_input(frames: mpsc::Sender<ExecFrame>, mut leave: Option<oneshot::
         && count > 0
     {
         keys.extend_from_slice(&buffer[..count]);
-        if let Some(leave) = leave.take_if(|_| keys.ends_with(&LEAVE)) {
-            let _ = leave.send(());
+        if may_detach && let Some(typed) = keys.strip_suffix(&LEAVE) {
+            let _ = frames.send(Outgoing::Frame(ExecFrame::Stdin(typed.to_vec()))).await;
+            let _ = frames.send(Outgoing::Detach).await;
             return;
         }
-        if leave.is_some() && keys == LEAVE[..1] {
+        if may_detach && keys == LEAVE[..1] {
             continue;
         }
-        if frames.send(ExecFrame::Stdin(std::mem::take(&mut keys))).await.is_err() {
+        if frames.send(Outgoing::Frame(ExecFrame::Stdin(std::mem::take(&mut keys)))).await.is_err() {
             return;
         }
     }
-    let _ = frames.send(ExecFrame::StdinEnd).await;
+    let _ = frames.send(Outgoing::Frame(ExecFrame::StdinEnd)).await;
 }
 
-async fn follow_size(frames: mpsc::Sender<ExecFrame>) {
+async fn follow_size(frames: mpsc::Sender<Outgoing>) {
     let Ok(mut changes) = signal(SignalKind::window_change()) else { return };
     while let Ok((width, height)) = runtime::terminal_size(std::io::stdin()) {
-        if frames.send(ExecFrame::Resize { width, height }).await.is_err() {
+        if frames.send(Outgoing::Frame(ExecFrame::Resize { width, height })).await.is_err() {
             return;
         }
         changes.recv().await;

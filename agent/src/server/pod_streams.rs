@@ -4,6 +4,7 @@
 mod channels;
 mod client;
 pub(crate) mod deleted;
+pub(crate) mod ending;
 mod exec;
 pub(crate) mod files;
 mod forward;
@@ -11,6 +12,7 @@ mod frames;
 pub(crate) mod logs;
 pub(crate) mod multiplex;
 pub(crate) mod ports;
+mod process;
 pub(crate) mod sessions;
 pub(crate) mod spdy;
 
@@ -27,6 +29,7 @@ use crate::mesh::wire::{self, Response};
 use crate::node::worker::pods;
 use crate::objects::{Freshness, Objects, Target};
 
+pub use ending::splice;
 pub(crate) use exec::exec_or_attach;
 pub(crate) use forward::forward;
 pub(crate) use frames::{attach, copy, exec, forward as own_forward, log as own_log};

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use agent::server::pod_streams::splice;
 use clap::Args;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
@@ -75,10 +76,9 @@ async fn forward(client: Client, listener: TcpListener, path: String) {
     }
 }
 
-async fn connect(client: &Client, mut stream: TcpStream, path: &str) -> Result<(), CommandError> {
-    let mut pod = client.upgrade(path, "skein-port").await?;
-    // Either side may close the connection.
-    let _ = tokio::io::copy_bidirectional(&mut stream, &mut pod).await;
+async fn connect(client: &Client, stream: TcpStream, path: &str) -> Result<(), CommandError> {
+    let pod = client.upgrade(path, "skein-port").await?;
+    splice(stream, pod, std::future::pending::<()>()).await;
     Ok(())
 }
 

@@ -41,11 +41,11 @@ pub fn cp_port_forward_and_attach_reach_a_pod_on_another_node(world: &World) {
         assert!(world.run(0, &["curl", "-s", &format!("http://{address}/")]).contains("hello"));
     }
     forward.signal(Signal::SIGINT).unwrap();
-    let left = world.host(0).spawn(["skein", "exec", "reached", "--", "sleep", "4321"]).unwrap();
+    let left = world.host(0).spawn(["skein", "exec", "-t", "reached", "--", "sleep", "4321"]).unwrap();
     let is_there = || world.run(0, &["skein", "exec", "reached", "ps"]).contains("sleep 4321");
     world.until("it runs", is_there);
     left.signal(Signal::SIGKILL).unwrap();
-    world.until("it ends with its client", || !is_there());
+    world.until("its terminal is hung up", || !is_there());
     let attach = world.host(0).command(["skein", "attach", "-i", "reached"]).stdin("two\n").run().unwrap();
     assert_eq!((attach.stdout.as_str(), attach.end), ("got two\n", End::Code(7)), "{}", attach.stderr);
     assert!(world.fails(0, &["skein", "attach", "reached"]).contains("not running"));

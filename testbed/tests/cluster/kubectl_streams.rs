@@ -57,10 +57,17 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
         );
 
         let processes = || world.run(0, &["skein", "exec", "talk", "--", "ps"]);
-        let left = world.host(0).spawn(kubectl(websocket, &["exec", "talk", "--", "sleep", "4321"])).unwrap();
-        world.until("it runs", || processes().contains("sleep 4321"));
+        let script = format!(
+            "until test -e /tmp/{websocket}; do sleep 0.1; done; echo late && touch /tmp/done-{websocket}"
+        );
+        let left =
+            world.host(0).spawn(kubectl(websocket, &["exec", "talk", "--", "sh", "-c", &script])).unwrap();
+        world.until("it runs", || processes().contains("until test"));
         drop(left);
-        world.until("it is gone with its client", || !processes().contains("sleep 4321"));
+        run(&["exec", "talk", "--", "touch", &format!("/tmp/{websocket}")]).ok().unwrap();
+        world.until("it finishes without its client", || {
+            run(&["exec", "talk", "--", "test", "-e", &format!("/tmp/done-{websocket}")]).success()
+        });
 
         let words = kubectl(websocket, &["exec", "talk", "--", "echo", "one of many"]);
         let at_once = if websocket { 20 } else { 10 };

@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::streams::{self, Streams};
+use super::streams::{self, End, OnDisconnect, Streams};
 use super::{Call, Failure, NAMESPACE, Outcome, body, empty, invalid, lifecycle, ok};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, SessionMode};
@@ -20,7 +20,9 @@ use crate::server::pod_streams::{place, sessions};
 
 /// The number of commands that are remembered while they do not run.
 const REMEMBERED: usize = 1024;
-/// The exit code of a command that was killed because its client disconnected.
+/// The exit code of a command whose terminal was hung up because its client disconnected.
+const HUNG_UP: i32 = 129;
+/// The exit code of a command that was lost with its container.
 const KILLED: i32 = 137;
 const CANNOT_RUN: i32 = 126;
 
@@ -148,18 +150,23 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         stderr: config.attach_stderr,
         tty: options["Tty"].as_bool().unwrap_or(tty),
     };
+    let on_disconnect = if tty { OnDisconnect::Close } else { OnDisconnect::AwaitExit };
     let ((answer, mut client), call, id) = (streams::connect(upgrade, streams), call.clone(), id.to_string());
     clock::spawn(async move {
         // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
         let code = match sessions::begin(&call.server.access, place, mode).await {
-            Ok(session) => client.relay(session, &terminal).await,
+            Ok(session) => match client.relay(session, &terminal, on_disconnect).await {
+                End::Exited(code) => code,
+                End::Disconnected => HUNG_UP,
+                End::Failed => KILLED,
+            },
             Err(error) => {
                 client.fail(error.to_string()).await;
-                Some(CANNOT_RUN)
+                CANNOT_RUN
             }
         };
         // Before the connection ends, because the client then asks for the code.
-        let _ = call.sessions.execs.change(&id, |_| State::Exited(code.unwrap_or(KILLED)));
+        let _ = call.sessions.execs.change(&id, |_| State::Exited(code));
     });
     Ok(answer)
 }

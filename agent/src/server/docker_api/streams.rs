@@ -4,17 +4,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use api::{Object, containers};
 use bytes::Bytes;
 use container::progress::{Status, is_current, status_of};
+use futures_util::future::maybe_done;
 use http_body_util::BodyExt;
 use hyper::Request;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
-use hyper::upgrade::OnUpgrade;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 
 use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid, lifecycle};
@@ -23,9 +25,11 @@ use crate::mesh::wire::{ExecFrame, LogSelection, SessionMode};
 use crate::objects::Freshness;
 use crate::server::http::{self, Answer};
 use crate::server::pod_streams::sessions::{self, Session};
-use crate::server::pod_streams::{logs, place};
+use crate::server::pod_streams::{ending, logs, place};
 
 const WAITING: usize = 16;
+/// Interval at which a connection without output is checked for a disconnect.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The requested width and height of a terminal.
 type Size = watch::Sender<Option<(u16, u16)>>;
 pub(super) type Terminal = Arc<Size>;
@@ -86,32 +90,16 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
     } else {
         "application/vnd.docker.multiplexed-stream"
     };
-    let ((typed, input), (output, mut body)) = (mpsc::channel(WAITING), http::chunks(WAITING));
+    let (typed, input) = mpsc::channel(WAITING);
+    let (output, body) = http::chunks(WAITING);
     let client = Client { streams, input, output };
     let Some(upgrade) = upgrade else { return (http::stream(kind, body.boxed()), client) };
     clock::spawn(async move {
-        let Ok(connection) = upgrade.await else { return };
-        let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
-        let reading = async {
-            let mut buffer = vec![0; 16 << 10];
-            while let Ok(count @ 1..) = reader.read(&mut buffer).await {
-                // Input that nothing reads is discarded.
-                let _ = typed.send(ExecFrame::Stdin(buffer[..count].to_vec())).await;
-            }
-            drop(typed);
-            std::future::pending().await
-        };
-        let writing = async {
-            while let Some(Ok(frame)) = body.frame().await {
-                writer.write_all(&frame.into_data().unwrap_or_default()).await?;
-            }
-            writer.shutdown().await
-        };
-        tokio::select! {
-            () = reading => {}
-            _ = writing => {}
+        if let Ok(connection) = upgrade.await {
+            carry(connection, typed, body).await;
         }
     });
+
     let mut answer = http::text(101, kind, Vec::new());
     answer.headers_mut().extend([
         (CONNECTION, HeaderValue::from_static("Upgrade")),
@@ -120,59 +108,168 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
     (answer, client)
 }
 
-impl Client {
-    /// Reports a failure in the stream, because the response has begun.
-    pub async fn fail(&mut self, why: String) {
-        let ((input, _), (sender, output)) = (mpsc::channel(1), mpsc::channel(1));
-        let _ = sender.try_send(ExecFrame::Failed(why));
-        drop(sender);
-        self.relay(Session { input, output }, &Terminal::default()).await;
+async fn carry(
+    connection: Upgraded,
+    input: mpsc::Sender<ExecFrame>,
+    output: impl Body<Data = Bytes> + Unpin,
+) {
+    let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
+    {
+        // The end of the input may be a half-close, so it does not end the output.
+        let mut reading = std::pin::pin!(maybe_done(read_input(&mut reader, input)));
+        let written = tokio::select! {
+            written = write_output(output, &mut writer) => written,
+            never = async { reading.as_mut().await; std::future::pending().await } => never,
+        };
+
+        if written.is_err() {
+            reading.await;
+        }
+    }
+    ending::close(reader, writer).await;
+}
+
+async fn read_input(mut reader: impl AsyncRead + Unpin, input: mpsc::Sender<ExecFrame>) {
+    let mut buffer = vec![0; 16 << 10];
+    while let Ok(count @ 1..) = reader.read(&mut buffer).await {
+        // Input that nothing reads is discarded.
+        let _ = input.send(ExecFrame::Stdin(buffer[..count].to_vec())).await;
+    }
+}
+
+/// Fails once the client has disconnected.
+async fn write_output(
+    mut output: impl Body<Data = Bytes> + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+) -> std::io::Result<()> {
+    loop {
+        let next = async { output.frame().await?.ok()?.into_data().ok() };
+        match tokio::time::timeout(PROBE_INTERVAL, next).await {
+            Ok(Some(bytes)) => writer.write_all(&bytes).await?,
+            Ok(None) => return Ok(()),
+            // A read cannot tell a half-close from a disconnect. On a Unix socket, an empty write can.
+            Err(_) => _ = writer.write(&[]).await?,
+        }
+    }
+}
+
+/// What happens to a session whose client has disconnected, apart from the delivery of its input.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnDisconnect {
+    /// It is closed, which hangs up a command's terminal.
+    Close,
+    /// It is followed to its end, because another request may ask for the exit code.
+    AwaitExit,
+}
+
+/// How a session has ended.
+pub(super) enum End {
+    Exited(i32),
+    Failed,
+    Disconnected,
+}
+
+impl Streams {
+    /// The bytes for a frame of output, if the client wants it.
+    fn encode(self, frame: ExecFrame) -> Option<Bytes> {
+        let (number, bytes) = match frame {
+            ExecFrame::Stdout(bytes) if self.stdout => (1, bytes),
+            ExecFrame::Stderr(bytes) if self.stderr => (2, bytes),
+            ExecFrame::Failed(why) => (2, format!("{why}\n").into_bytes()),
+            _ => return None,
+        };
+        if self.tty {
+            return Some(bytes.into());
+        }
+
+        let header = [[number, 0, 0, 0], (bytes.len() as u32).to_be_bytes()].concat();
+        Some([header, bytes].concat().into())
     }
 
-    /// Returns the exit code, or `None` if the session failed or the client has disconnected.
-    pub async fn relay(
-        &mut self,
-        Session { input, mut output }: Session,
-        terminal: &Terminal,
-    ) -> Option<i32> {
-        let (Client { streams, input: typed, output: sink }, mut sizes) = (self, terminal.subscribe());
-        sizes.mark_changed();
-        let resizing = async {
-            while sizes.changed().await.is_ok() {
-                let size = *sizes.borrow_and_update();
-                if let Some((width, height)) = size {
-                    let _ = input.send(ExecFrame::Resize { width, height }).await;
-                }
+    async fn send(
+        self,
+        mut output: mpsc::Receiver<ExecFrame>,
+        sink: &mpsc::Sender<Bytes>,
+        on_disconnect: OnDisconnect,
+    ) -> End {
+        loop {
+            let frame = tokio::select! {
+                frame = output.recv() => frame,
+                () = sink.closed(), if on_disconnect == OnDisconnect::Close => return End::Disconnected,
+            };
+            let bytes = match frame {
+                None => return End::Failed,
+                Some(ExecFrame::Exit(code)) => return End::Exited(code),
+                Some(frame) => self.encode(frame),
+            };
+
+            if sink.is_closed() {
+                tokio::time::sleep(ending::DISCARD_PAUSE).await;
+            } else if let Some(bytes) = bytes {
+                let _ = sink.send(bytes).await;
             }
-        };
-        let typing = async {
-            while streams.stdin
-                && let Some(frame) = typed.recv().await
-            {
-                let _ = input.send(frame).await;
+        }
+    }
+}
+
+impl Client {
+    /// Reports a failure in the stream, because the response has begun.
+    pub async fn fail(&self, why: String) {
+        if let Some(bytes) = self.streams.encode(ExecFrame::Failed(why)) {
+            let _ = self.output.send(bytes).await;
+        }
+    }
+
+    /// Completes if the client disconnects and leaves no input to deliver.
+    async fn abandoned(&self) {
+        self.output.closed().await;
+        if self.streams.stdin && !self.input.is_empty() {
+            std::future::pending().await
+        }
+    }
+
+    /// Sends a log. The client's input is left for the session that follows.
+    async fn send_log(&self, log: Session) {
+        self.streams.send(log.output, &self.output, OnDisconnect::Close).await;
+    }
+
+    /// Relays input, output and the terminal's size.
+    pub async fn relay(&mut self, session: Session, terminal: &Terminal, on_disconnect: OnDisconnect) -> End {
+        let Session { input, output } = session;
+        let Client { streams, input: typed, output: sink } = self;
+
+        let mut typing = std::pin::pin!(maybe_done(async {
+            while let Some(frame) = typed.recv().await {
+                if streams.stdin {
+                    let _ = input.send(frame).await;
+                }
             }
             // A terminal has no end of input.
             if streams.stdin && !streams.tty {
                 let _ = input.send(ExecFrame::StdinEnd).await;
             }
+        }));
+        let end = tokio::select! {
+            end = streams.send(output, sink, on_disconnect) => end,
+            _ = async { tokio::join!(follow_size(terminal, &input), &mut typing) } => End::Failed,
         };
-        let showing = async {
-            loop {
-                let (number, bytes) = match output.recv().await? {
-                    ExecFrame::Stdout(bytes) if streams.stdout => (1, bytes),
-                    ExecFrame::Stderr(bytes) if streams.stderr => (2, bytes),
-                    ExecFrame::Failed(why) => (2, format!("{why}\n").into_bytes()),
-                    ExecFrame::Exit(code) => return Some(code),
-                    _ => continue,
-                };
-                let header = [[number, 0, 0, 0], (bytes.len() as u32).to_be_bytes()].concat();
-                sink.send(if streams.tty { bytes } else { [header, bytes].concat() }.into()).await.ok()?;
-            }
-        };
-        tokio::select! {
-            code = showing => code,
-            _ = async { tokio::join!(resizing, typing) } => None,
-            () = sink.closed() => None,
+
+        if let End::Disconnected = end {
+            typing.await;
+        }
+        end
+    }
+}
+
+/// Runs until it is cancelled.
+async fn follow_size(terminal: &Terminal, input: &mpsc::Sender<ExecFrame>) {
+    let mut sizes = terminal.subscribe();
+    sizes.mark_changed();
+
+    while sizes.changed().await.is_ok() {
+        let size = *sizes.borrow_and_update();
+        if let Some((width, height)) = size {
+            let _ = input.send(ExecFrame::Resize { width, height }).await;
         }
     }
 }
@@ -200,7 +297,7 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
         tail,
         ..selection(call.time("since")?)
     };
-    let (answer, mut client) = connect(None, streams);
+    let (answer, client) = connect(None, streams);
     if containers::lifecycle::status(pod).container_id().is_empty() {
         return Ok(answer);
     }
@@ -216,7 +313,7 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
     )
     .await?;
     clock::spawn(async move {
-        client.relay(session, &Terminal::default()).await;
+        client.send_log(session).await;
     });
     Ok(answer)
 }
@@ -238,7 +335,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         if call.is_set("logs")
             && let Ok(session) = log(None).await
         {
-            client.relay(session, &Terminal::default()).await;
+            client.send_log(session).await;
         }
         if !call.is_set("stream") {
             return;
@@ -251,7 +348,12 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             Status::Waiting => None,
             _ => is_current(now).then_some(true),
         });
-        if let Ok(Some(true)) = started.await {
+        let started = tokio::select! {
+            started = started => Some(started),
+            () = client.abandoned() => None,
+        };
+
+        if let Some(Ok(Some(true))) = started {
             let mode = SessionMode::Attach { stdin: client.streams.stdin };
             let live = async {
                 sessions::begin(access, place(&access.objects, NAMESPACE, pod.name(), None).await?, mode)
@@ -263,11 +365,14 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
                 live => live,
             };
             if let Ok(session) = session {
-                client.relay(session, &terminal).await;
+                client.relay(session, &terminal, OnDisconnect::Close).await;
             }
         }
         drop((client, terminal));
-        if was_idle {
+
+        // A client that left before the start must not end the hold of one that came after it.
+        let is_superseded = started.is_none() && call.sessions.terminals.has(&containers::id(&pod.0));
+        if was_idle && !is_superseded {
             lifecycle::release(&call, &pod).await;
         }
     });

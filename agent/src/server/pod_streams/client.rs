@@ -2,6 +2,7 @@
 //! lifetime.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::errors::ApiError;
@@ -14,16 +15,16 @@ use hyper::header::{
     CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
     UPGRADE,
 };
-use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSocketConfig};
 use tracing::debug;
 
+use super::ending::{self, InfallibleWriter, OutputEnd};
 use super::multiplex::{Event, channel_data, channel_message};
 use super::spdy;
 use crate::clock::spawn;
@@ -38,7 +39,7 @@ const BUFFER: usize = 32 << 10;
 const WAITING: usize = 16;
 /// Interval of unsolicited pongs. A client's ping may be stuck behind input that the process has not read yet.
 const BEAT: Duration = Duration::from_secs(10);
-/// How long a client may take to close its side after ours.
+/// How long after the end of a session the connection is half-closed, unless the client closes it first.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// How streams are multiplexed on a connection.
@@ -130,10 +131,13 @@ impl Negotiated {
         spawn(async move {
             let Ok(upgraded) = upgrade.await.map(TokioIo::new) else { return };
             spawn(session(client));
+
+            let (mut reader, mut writer) = tokio::io::split(upgraded);
             match self.accept {
-                Some(_) => websocket(upgraded, from_client, to_client).await,
-                None => plain(upgraded, from_client, to_client).await,
+                Some(_) => websocket(&mut reader, &mut writer, from_client, to_client).await,
+                None => plain(&mut reader, &mut writer, from_client, to_client).await,
             }
+            ending::close(reader, writer).await;
         });
         answer
     }
@@ -159,11 +163,11 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// The client's next event; `None` once it has disconnected.
+    /// The client's next event; `None` after the last one that it sent before it disconnected.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
             match self.heard.pop_front() {
-                Some(Event::Answer(bytes)) => self.outlet.out.send(bytes).await.ok()?,
+                Some(Event::Answer(bytes)) => self.outlet.send_message(bytes).await,
                 Some(event) => return Some(event),
                 None => {
                     let bytes = self.incoming.recv().await?;
@@ -182,7 +186,7 @@ impl Client {
             Ok(events) => self.heard.extend(events),
             Err(error) => {
                 debug!(%error, "client streams closed");
-                let _ = self.outlet.out.send(spdy::go_away()).await;
+                self.outlet.send_message(spdy::go_away()).await;
                 return None;
             }
         }
@@ -194,10 +198,16 @@ impl Client {
     }
 }
 
+enum Outgoing {
+    Message(Bytes),
+    /// Ends the output, while the session still takes input.
+    Close,
+}
+
 /// Where bytes for the client go.
 #[derive(Clone)]
 pub(super) struct Outlet {
-    out: mpsc::Sender<Bytes>,
+    out: mpsc::Sender<Outgoing>,
     framing: Framing,
 }
 
@@ -208,37 +218,51 @@ impl Outlet {
             Framing::Channels => channel_data(stream, bytes),
             Framing::Spdy => spdy::data(stream, bytes),
         };
-        self.out.send(framed).await.is_ok()
+        self.out.send(Outgoing::Message(framed)).await.is_ok()
     }
 
     /// Sends bytes as they are, for a protocol without streams.
     pub async fn send_message(&self, bytes: Bytes) {
-        let _ = self.out.send(bytes).await;
+        let _ = self.out.send(Outgoing::Message(bytes)).await;
     }
 
     /// Ends this stream.
     pub async fn end(&self, stream: u32) {
         if self.framing == Framing::Spdy {
-            let _ = self.out.send(spdy::end(stream)).await;
+            self.send_message(spdy::end(stream)).await;
         }
+    }
+
+    /// Asks a WebSocket client to close the connection. What it sends until then still arrives.
+    pub async fn close(&self) {
+        let _ = self.out.send(Outgoing::Close).await;
+    }
+
+    /// Waits until the client takes no more output.
+    pub async fn closed(&self) {
+        self.out.closed().await;
     }
 
     /// Rejects a stream that the client has opened.
     pub async fn refuse(&self, stream: u32) {
-        let _ = self.out.send(spdy::refuse(stream)).await;
+        self.send_message(spdy::refuse(stream)).await;
     }
 }
 
-/// Carries messages until one side has closed.
+/// Carries messages until the client has closed, or the session is over.
 async fn websocket(
-    upgraded: TokioIo<Upgraded>,
+    reader: impl AsyncRead + Unpin,
+    writer: impl AsyncWrite + Unpin,
     incoming: mpsc::Sender<Bytes>,
-    mut outgoing: mpsc::Receiver<Bytes>,
+    mut outgoing: mpsc::Receiver<Outgoing>,
 ) {
+    let has_failed = &AtomicBool::new(false);
+    let socket = tokio::io::join(reader, InfallibleWriter { writer, has_failed });
     let config =
         WebSocketConfig::default().max_message_size(Some(MESSAGE_MAX)).max_frame_size(Some(MESSAGE_MAX));
-    let stream = WebSocketStream::from_raw_socket(upgraded, Role::Server, Some(config)).await;
+    let stream = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await;
     let (mut writer, mut reader) = stream.split();
+
     let reading = async {
         while let Some(Ok(message)) = reader.next().await {
             if let Message::Binary(_) | Message::Text(_) = message {
@@ -247,34 +271,39 @@ async fn websocket(
             }
         }
     };
-    let writing = async {
+    let writing = async move {
         let mut beat = tokio::time::interval(BEAT);
-        loop {
+        let end = loop {
             let message = tokio::select! {
-                bytes = outgoing.recv() => match bytes {
-                    Some(bytes) => Message::Binary(bytes),
-                    None => break,
+                next = outgoing.recv() => match next {
+                    Some(Outgoing::Message(bytes)) => Message::Binary(bytes),
+                    Some(Outgoing::Close) => break OutputEnd::Closed,
+                    None => break OutputEnd::SessionOver,
                 },
                 _ = beat.tick() => Message::Pong(Bytes::new()),
             };
-            if writer.send(message).await.is_err() {
-                return;
+            if writer.send(message).await.is_err() || has_failed.load(Ordering::Relaxed) {
+                return OutputEnd::Closed;
             }
+        };
+
+        let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+        let _ = writer.send(Message::Close(Some(close))).await;
+        if end == OutputEnd::SessionOver {
+            tokio::time::sleep(LINGER).await;
         }
-        let _ = writer
-            .send(Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })))
-            .await;
+        end
     };
-    until_closed(reading, writing).await;
+    ending::exchange(reading, writing).await;
 }
 
-/// Carries bytes until the client has closed.
+/// Carries bytes until the client has closed, or the session is over.
 async fn plain(
-    upgraded: TokioIo<Upgraded>,
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
     incoming: mpsc::Sender<Bytes>,
-    mut outgoing: mpsc::Receiver<Bytes>,
+    mut outgoing: mpsc::Receiver<Outgoing>,
 ) {
-    let (mut reader, mut writer) = tokio::io::split(upgraded);
     let reading = async {
         let mut buffer = BytesMut::with_capacity(BUFFER);
         while reader.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
@@ -282,22 +311,16 @@ async fn plain(
             buffer.reserve(BUFFER);
         }
     };
-    let writing = async {
-        while let Some(bytes) = outgoing.recv().await {
+    let writing = async move {
+        while let Some(next) = outgoing.recv().await {
+            let Outgoing::Message(bytes) = next else { return OutputEnd::Closed };
             if writer.write_all(&bytes).await.is_err() || writer.flush().await.is_err() {
-                return;
+                return OutputEnd::Closed;
             }
         }
-    };
-    until_closed(reading, writing).await;
-}
 
-/// Closing first might cost the client what it has not read yet.
-async fn until_closed(reading: impl Future<Output = ()>, writing: impl Future<Output = ()>) {
-    tokio::pin!(reading);
-    tokio::select! {
-        () = &mut reading => return,
-        () = writing => {}
-    }
-    let _ = tokio::time::timeout(LINGER, reading).await;
+        tokio::time::sleep(LINGER).await;
+        OutputEnd::SessionOver
+    };
+    ending::exchange(reading, writing).await;
 }

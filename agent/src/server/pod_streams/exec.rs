@@ -5,9 +5,11 @@ use std::time::Duration;
 use api::errors::ApiError;
 use hyper::Request;
 use hyper::body::Incoming;
+use tokio::sync::mpsc;
 
 use super::channels::{Channel, Channels};
-use super::client::{Client, Framing, Negotiated};
+use super::client::{Client, Framing, Negotiated, Outlet};
+use super::ending::{self, OutputEnd};
 use super::place;
 use super::sessions::{self, Session};
 use crate::mesh::wire::{ExecFrame, SessionMode};
@@ -69,9 +71,9 @@ pub(crate) async fn exec_or_attach(
     Ok(negotiated.begin(request, move |client| carry(client, channels, session, attaches)))
 }
 
-/// Runs until the process's exit has been reported, or the client disconnects.
+/// Runs until the process's exit has been reported, or the client has disconnected and its input is passed on.
 async fn carry(mut client: Client, mut channels: Channels, session: Session, attached: bool) {
-    let Session { input, mut output } = session;
+    let Session { input, output } = session;
     let outlet = client.outlet();
     while !channels.complete() {
         let Ok(Some(event)) = tokio::time::timeout(OPENING, client.next()).await else { return };
@@ -79,40 +81,53 @@ async fn carry(mut client: Client, mut channels: Channels, session: Session, att
             let _ = input.send(frame).await;
         }
     }
-    let told = channels.clone();
-    let hearing = async {
+
+    let opened = channels.clone();
+    let receiving = async {
         while let Some(event) = client.next().await {
             if let Some(frame) = channels.input_for(event) {
                 let _ = input.send(frame).await;
             }
         }
     };
-    let telling = async {
-        // Some clients treat the first message as the start of the session.
-        if let Some(first) = told.first_output() {
-            outlet.send(first, b"").await;
-        }
-        tokio::time::sleep(SETTLING).await;
-        let mut ended = false;
-        while !ended {
-            // Without a reported exit, clients would assume that the output is complete.
-            let lost = || ExecFrame::Failed("lost the connection to the container's node".into());
-            let frame = match output.recv().await.unwrap_or_else(lost) {
-                // A container's exit is reported in its pod's status.
-                ExecFrame::Exit(_) if attached => ExecFrame::Exit(0),
-                frame => frame,
-            };
-            ended = matches!(frame, ExecFrame::Exit(_) | ExecFrame::Failed(_));
-            if let Some((stream, bytes)) = told.output_for(frame) {
-                outlet.send(stream, &bytes).await;
-            }
-        }
-        for stream in told.streams() {
-            outlet.end(stream).await;
+    let sending = async {
+        tokio::select! {
+            () = send_output(output, &opened, &outlet, attached) => OutputEnd::SessionOver,
+            () = outlet.closed() => OutputEnd::Closed,
         }
     };
-    tokio::select! {
-        () = hearing => {}
-        () = telling => {}
+    ending::exchange(receiving, sending).await;
+}
+
+async fn send_output(
+    mut output: mpsc::Receiver<ExecFrame>,
+    channels: &Channels,
+    outlet: &Outlet,
+    attached: bool,
+) {
+    // Some clients treat the first message as the start of the session.
+    if let Some(first) = channels.first_output() {
+        outlet.send(first, b"").await;
+    }
+    tokio::time::sleep(SETTLING).await;
+
+    let mut ended = false;
+    while !ended {
+        // Without a reported exit, clients would assume that the output is complete.
+        let lost = || ExecFrame::Failed("lost the connection to the container's node".into());
+        let frame = match output.recv().await.unwrap_or_else(lost) {
+            // A container's exit is reported in its pod's status.
+            ExecFrame::Exit(_) if attached => ExecFrame::Exit(0),
+            frame => frame,
+        };
+
+        ended = matches!(frame, ExecFrame::Exit(_) | ExecFrame::Failed(_));
+        if let Some((stream, bytes)) = channels.output_for(frame) {
+            outlet.send(stream, &bytes).await;
+        }
+    }
+
+    for stream in channels.streams() {
+        outlet.end(stream).await;
     }
 }

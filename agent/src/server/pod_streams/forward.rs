@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use api::errors::ApiError;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use hyper::Request;
 use hyper::body::Incoming;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
 
 use super::client::{Client, Framing, Negotiated, Outlet};
+use super::ending::{self, CHUNK_BYTES, FORWARD_LINGER, OutputEnd};
 use super::multiplex::Event;
 use super::ports::{self, Connection};
 use super::{Place, find};
@@ -27,9 +27,6 @@ use crate::server::pod_streams::PodAccess;
 const WAITING: usize = 64;
 /// Connections of one client at a time.
 const CONNECTIONS_MAX: usize = 1_000;
-
-/// A client's data on a connection. `None` is a half-close; the channel closes when the client disconnects.
-type Input = mpsc::Receiver<Option<Bytes>>;
 
 /// `GET` or `POST` of `.../pods/NAME/portforward`.
 pub(crate) async fn forward(
@@ -109,101 +106,184 @@ impl Halves {
     }
 }
 
-/// Runs until the client disconnects, or all connections that it requested initially have ended.
-async fn carry(mut client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
+/// How far a connection has come towards its end.
+#[derive(Default)]
+struct Progress {
+    /// The client has reset the stream, or has disconnected.
+    is_abandoned: bool,
+    has_input_ended: bool,
+    has_output_ended: bool,
+}
+
+async fn until(progress: &watch::Sender<Progress>, is_reached: fn(&Progress) -> bool) {
+    let _ = progress.subscribe().wait_for(is_reached).await;
+}
+
+/// The client's end of a connection. Data that it has queued is delivered even after it is dropped.
+struct Handle {
+    /// `None` after a half-close.
+    input: Option<mpsc::Sender<Bytes>>,
+    progress: watch::Sender<Progress>,
+}
+
+impl Handle {
+    fn is_open(&self) -> bool {
+        let progress = self.progress.borrow();
+        !(progress.has_input_ended && progress.has_output_ended)
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.progress.send_modify(|progress| progress.is_abandoned = true);
+    }
+}
+
+/// Runs until the client disconnects. It is asked to once the pod has ended all connections to `ports`.
+async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
     let outlet = client.outlet();
-    let mut inputs = BTreeMap::new();
-    let mut connections = Vec::new();
+    let mut connections = BTreeMap::new();
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
         let pair = Pair { port, data, error: data + 1 };
         for stream in [pair.data, pair.error] {
             outlet.send(stream, &port.to_le_bytes()).await;
         }
-        connections.push(connect(&pod, pair, &outlet, &mut inputs));
+        connections.insert(pair.data, connect(pod.clone(), pair, outlet.clone()));
     }
-    let hearing = async {
-        let mut halves = Halves::default();
-        while let Some(event) = client.next().await {
-            let (stream, heard) = match event {
-                Event::Opened { stream, headers } => {
-                    inputs.retain(|_, input| !input.is_closed());
-                    match halves.opened(stream, &headers) {
-                        Opened::Connection(pair) if inputs.len() < CONNECTIONS_MAX => {
-                            connect(&pod, pair, &outlet, &mut inputs);
-                        }
-                        Opened::Errors => {}
-                        _ => outlet.refuse(stream).await,
-                    }
-                    continue;
-                }
-                Event::Data { stream, bytes } => (stream, Some(bytes)),
-                Event::Ended(stream) => (stream, None),
-                Event::Reset(stream) => {
-                    inputs.remove(&stream);
-                    continue;
-                }
-                Event::Answer(_) => continue,
-            };
-            if let Some(input) = inputs.get(&stream) {
-                let _ = input.send(heard).await;
-            }
-        }
-    };
     if connections.is_empty() {
-        return hearing.await;
+        return dispatch(client, pod, connections).await;
     }
-    tokio::select! {
-        () = hearing => {}
-        _ = join_all(connections) => {}
+
+    let initial: Vec<_> = connections.values().map(|handle| handle.progress.clone()).collect();
+    let closing = async {
+        for progress in &initial {
+            until(progress, |progress| progress.has_output_ended).await;
+        }
+        outlet.close().await;
+        OutputEnd::Closed
+    };
+    ending::exchange(dispatch(client, pod, connections), closing).await;
+}
+
+/// Passes the client's events to its connections, which are indexed by their data streams.
+async fn dispatch(mut client: Client, pod: Arc<Pod>, mut connections: BTreeMap<u32, Handle>) {
+    let outlet = client.outlet();
+    let mut halves = Halves::default();
+
+    while let Some(event) = client.next().await {
+        match event {
+            Event::Opened { stream, headers } => {
+                connections.retain(|_, handle| handle.is_open());
+                match halves.opened(stream, &headers) {
+                    Opened::Connection(pair) if connections.len() < CONNECTIONS_MAX => {
+                        connections.insert(pair.data, connect(pod.clone(), pair, outlet.clone()));
+                    }
+                    Opened::Errors => {}
+                    _ => outlet.refuse(stream).await,
+                }
+            }
+            Event::Data { stream, bytes } => {
+                if let Some(Handle { input: Some(input), .. }) = connections.get(&stream) {
+                    // A pod that has stopped reading may still send data.
+                    let _ = input.send(bytes).await;
+                }
+            }
+            Event::Ended(stream) => {
+                if let Some(handle) = connections.get_mut(&stream) {
+                    handle.input = None;
+                }
+            }
+            Event::Reset(stream) => drop(connections.remove(&stream)),
+            Event::Answer(_) => {}
+        }
     }
 }
 
-fn connect(
-    pod: &Arc<Pod>,
-    pair: Pair,
-    outlet: &Outlet,
-    inputs: &mut BTreeMap<u32, mpsc::Sender<Option<Bytes>>>,
-) -> JoinHandle<()> {
+fn connect(pod: Arc<Pod>, pair: Pair, outlet: Outlet) -> Handle {
     let (sender, input) = mpsc::channel(WAITING);
-    inputs.insert(pair.data, sender);
-    let (pod, outlet) = (pod.clone(), outlet.clone());
+    let progress = watch::Sender::new(Progress::default());
+    let handle = Handle { input: Some(sender), progress: progress.clone() };
+
     spawn(async move {
-        match ports::dial(&pod.access, &pod.place, pair.port).await {
-            Ok(connection) => copy(connection, pair.data, input, &outlet).await,
+        let Connection { read, write } = match ports::dial(&pod.access, &pod.place, pair.port).await {
+            Ok(connection) => connection,
             Err(error) => {
                 let why = format!("error forwarding port {} to pod {}: {error}", pair.port, pod.name);
                 outlet.send(pair.error, why.as_bytes()).await;
+                progress.send_modify(|progress| progress.has_input_ended = true);
+                return end_output(pair, outlet, &progress).await;
             }
+        };
+
+        let copying =
+            async { tokio::join!(upload(input, write, &progress), download(read, pair, outlet, &progress)) };
+        let expired = async {
+            until(&progress, |progress| progress.is_abandoned && progress.has_input_ended).await;
+            sleep(FORWARD_LINGER).await;
+        };
+        tokio::select! {
+            _ = copying => {}
+            () = expired => {}
         }
-        outlet.end(pair.error).await;
-        outlet.end(pair.data).await;
-    })
+    });
+    handle
 }
 
-/// Copies until the pod stops sending or the client disconnects.
-async fn copy(connection: Connection, stream: u32, mut input: Input, outlet: &Outlet) {
-    let Connection { mut read, mut write } = connection;
-    let feeding = async {
-        while let Some(heard) = input.recv().await {
-            // A pod that has stopped reading may still send data.
-            let _ = match heard {
-                Some(bytes) => write.write_all(&bytes).await,
-                None => write.shutdown().await,
-            };
+/// Writes the client's data to the pod, followed by a half-close.
+async fn upload(
+    mut input: mpsc::Receiver<Bytes>,
+    mut pod: impl AsyncWrite + Unpin,
+    progress: &watch::Sender<Progress>,
+) {
+    loop {
+        // Not every client closes its half of a stream that the pod has ended.
+        let idle = async {
+            until(progress, |progress| progress.has_output_ended).await;
+            sleep(FORWARD_LINGER).await;
+        };
+        let next = tokio::select! {
+            next = input.recv() => next,
+            () = idle => None,
+        };
+
+        let Some(bytes) = next else { break };
+        if pod.write_all(&bytes).await.is_err() {
+            break;
         }
-    };
-    let telling = async {
-        let mut buffer = vec![0; 32 << 10];
-        while let Ok(count @ 1..) = read.read(&mut buffer).await {
-            if !outlet.send(stream, &buffer[..count]).await {
+    }
+
+    let _ = pod.shutdown().await;
+    progress.send_modify(|progress| progress.has_input_ended = true);
+}
+
+/// Reads the pod's data to its end, and sends it to the client for as long as that takes it.
+async fn download(
+    mut pod: impl AsyncRead + Unpin,
+    pair: Pair,
+    outlet: Outlet,
+    progress: &watch::Sender<Progress>,
+) {
+    let sending = async {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        while let Ok(count @ 1..) = pod.read(&mut buffer).await {
+            if !outlet.send(pair.data, &buffer[..count]).await {
                 return;
             }
         }
     };
     tokio::select! {
-        () = feeding => {}
-        () = telling => {}
+        () = sending => {}
+        () = until(progress, |progress| progress.is_abandoned) => {}
     }
+
+    end_output(pair, outlet, progress).await;
+    ending::discard(pod).await;
+}
+
+async fn end_output(pair: Pair, outlet: Outlet, progress: &watch::Sender<Progress>) {
+    outlet.end(pair.error).await;
+    outlet.end(pair.data).await;
+    progress.send_modify(|progress| progress.has_output_ended = true);
 }
 
 #[cfg(test)]

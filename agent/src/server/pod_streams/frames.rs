@@ -8,7 +8,9 @@ use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
 
+use super::ending::{self, OutputEnd};
 use super::ports::{self, Connection};
 use super::sessions::{self, Session};
 use super::{files, find, logs, place};
@@ -127,8 +129,8 @@ pub(crate) async fn forward(
         port.ok_or_else(|| ApiError::BadRequest("port-forward needs a port from 1 to 65535".into()))?;
     let (_, place) = find(&access.objects, namespace, name).await?;
     let Connection { read, write } = ports::dial(access, &place, port).await?;
-    Ok(upgrade(request, "skein-port", |mut stream| async move {
-        let _ = tokio::io::copy_bidirectional(&mut stream, &mut tokio::io::join(read, write)).await;
+    Ok(upgrade(request, "skein-port", |stream| {
+        ending::splice(stream, tokio::io::join(read, write), std::future::pending::<()>())
     }))
 }
 
@@ -150,28 +152,31 @@ fn upgrade<F: Future<Output = ()> + Send>(
     answer
 }
 
-/// Between a client's connection and its session, until one of them ends: a client that sends no more input stays connected.
+/// Relays between a connection and its session. A client that has no more input sends `StdinEnd` and stays connected.
 async fn carry<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S, session: Session) {
-    let Session { input, mut output } = session;
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let hearing = async {
-        while let Some(frame) = read_frame(&mut reader).await {
-            // A process that has stopped reading may still write output.
-            let _ = input.send(frame).await;
-        }
-    };
-    let telling = async {
-        while let Some(frame) = output.recv().await {
-            if write_frame(&mut writer, &frame).await.is_err() {
-                break;
-            }
-        }
-        let _ = writer.shutdown().await;
-    };
-    tokio::select! {
-        () = hearing => {}
-        () = telling => {}
+    ending::exchange(receive_input(&mut reader, session.input), send_output(session.output, &mut writer))
+        .await;
+    ending::close(reader, writer).await;
+}
+
+async fn receive_input(reader: &mut (impl AsyncRead + Unpin), input: mpsc::Sender<ExecFrame>) {
+    while let Some(frame) = read_frame(reader).await {
+        // A process that has stopped reading may still write output.
+        let _ = input.send(frame).await;
     }
+}
+
+async fn send_output(
+    mut output: mpsc::Receiver<ExecFrame>,
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> OutputEnd {
+    while let Some(frame) = output.recv().await {
+        if write_frame(writer, &frame).await.is_err() {
+            return OutputEnd::Closed;
+        }
+    }
+    OutputEnd::SessionOver
 }
 
 /// Reads one frame of a client's connection; `None` at its end.

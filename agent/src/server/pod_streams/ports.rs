@@ -8,7 +8,7 @@ use runtime::ids::PodUid;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::{Place, check, node_of};
+use super::{Place, check, ending, node_of};
 use crate::mesh::Class;
 use crate::mesh::wire::{self, Response};
 use crate::server::pod_streams::PodAccess;
@@ -52,9 +52,9 @@ pub(crate) async fn serve(
     uid: &str,
     port: u16,
     mut send: SendStream,
-    mut receive: RecvStream,
+    receive: RecvStream,
 ) {
-    let mut stream = match connect(runtime, uid, port).await {
+    let stream = match connect(runtime, uid, port).await {
         Ok(stream) => stream,
         Err(why) => {
             let _ = wire::write_frame(&mut send, &Response::Refused(why)).await;
@@ -65,7 +65,10 @@ pub(crate) async fn serve(
     if wire::write_frame(&mut send, &Response::Done).await.is_err() {
         return;
     }
-    let _ = tokio::io::copy_bidirectional(&mut stream, &mut tokio::io::join(&mut receive, &mut send)).await;
+
+    let stopped = send.stopped();
+    ending::splice(tokio::io::join(receive, &mut send), stream, stopped).await;
+
     let _ = send.finish();
     let _ = send.stopped().await;
 }

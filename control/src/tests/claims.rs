@@ -384,7 +384,7 @@ fn an_immediate_class_provisions_without_a_pod_under_its_configured_path() {
     fixture.create("StorageClass", class);
     fixture.settle();
     let provisioned = bound_volume(&fixture, "data");
-    assert!(provisioned.text("/spec/local/path").starts_with("/ssd/pvc-"));
+    assert!(provisioned.text("/spec/local/path").starts_with("/ssd/skein-volumes/pvc-"));
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
     assert_eq!(node(&fixture, "p"), "b");

@@ -56,7 +56,7 @@ fn the_volumes_of_one_pod_move_together_to_a_node_on_which_it_fits() {
     assert_eq!((&*record.from, &*record.to), ("a", "b"));
     let [data, log] = record.volumes.as_slice() else { panic!("{record:?}") };
     assert_eq!(data.to_path, format!("/var/lib/skein/volumes/{}_id_default_data", data.volume));
-    assert_eq!(log.to_path, format!("/ssd/{}_id_default_log", log.volume));
+    assert_eq!(log.to_path, format!("/ssd/skein-volumes/{}_id_default_log", log.volume));
     fixture.change("Deployment", "db", |db| db.set(&["spec", "replicas"], json!(0)));
     fixture.converge();
     assert_eq!(plan(&fixture, Some("b"), None).unwrap().volumes, record.volumes, "also without a pod");

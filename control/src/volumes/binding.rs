@@ -57,7 +57,7 @@ pub fn provision(
     (node, directory): (&str, &str),
 ) -> Binding {
     let (name, spec) = (format!("pvc-{}", claim.1.uid()), PersistentVolumeClaim::of(claim.1).spec());
-    let directory = class.directory().unwrap_or(directory).trim_end_matches('/');
+    let directory = class.directory(directory);
     let path = format!("{directory}/{}", directory_name(&name, claim.1.namespace(), claim.1.name()));
     let volume = json!({
         "metadata": {"name": name, "annotations": {PROVISIONED_BY: class.provisioner()}},

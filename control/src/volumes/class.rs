@@ -6,7 +6,7 @@ use api::tables::storage::IS_DEFAULT;
 use api::typed::{PersistentVolumeClaim, ReclaimPolicy, StorageClass, VolumeBindingMode};
 use serde_json::json;
 
-use super::directory::PROVISIONERS;
+use super::directory::{self, PROVISIONERS};
 use crate::cache::Cache;
 use crate::key::ObjectKey;
 use crate::step::{Context, Step};
@@ -83,13 +83,9 @@ impl<'a> Class<'a> {
         }
     }
 
-    /// The parent directory of its volumes, if it overrides the node's. k3s calls the parameter `nodePath`.
-    pub fn directory(&self) -> Option<&'a str> {
-        let parameters = self.object?.parameters();
-        ["path", "nodePath"]
-            .into_iter()
-            .filter_map(|key| parameters.get(key))
-            .find(|path| path.starts_with('/'))
+    /// The parent directory of its new volumes, on a node whose own is `default`.
+    pub fn directory(&self, default: &str) -> String {
+        self.object.and_then(directory::of_class).unwrap_or_else(|| default.trim_end_matches('/').into())
     }
 }
 

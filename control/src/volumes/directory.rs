@@ -2,7 +2,7 @@
 //! directories skein may remove.
 
 use api::Object;
-use api::typed::{Operator, PersistentVolume, Volume};
+use api::typed::{Operator, PersistentVolume, StorageClass, Volume};
 use serde_json::Value;
 
 /// The Node annotation with the parent directory of its volumes. A node without it has an agent that does not support volumes.
@@ -16,6 +16,10 @@ pub const MOVING_TO: &str = "skein.dev/moving-to";
 pub const MOVE_PHASE: &str = "skein.dev/move-phase";
 /// The annotation of a volume that waits for its data from a backup.
 pub const RESTORE_ANNOTATION: &str = "skein.dev/restore";
+/// The directory in a StorageClass's path that holds its volumes, and that only root can enter.
+pub const PRIVATE_DIRECTORY: &str = "skein-volumes";
+/// With the value `false` on a StorageClass, the node's other accounts are not kept out of its volumes.
+const PRIVATE_ANNOTATION: &str = "skein.dev/private";
 /// skein's provisioner, and that of k3s, which manifests written for k3s name.
 pub(super) const PROVISIONERS: [&str; 2] = ["skein.dev/local-path", "rancher.io/local-path"];
 pub(super) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -37,6 +41,18 @@ pub fn provisioned_path(volume: &Object) -> Option<&str> {
     let rest = path.rsplit('/').next().and_then(|last| last.strip_prefix(volume.name()));
     let is_named = volume.name().starts_with("pvc-") && rest.is_some_and(|rest| rest.starts_with('_'));
     (is_provisioned && is_named && !path.split('/').any(|part| part == "..")).then_some(path)
+}
+
+pub fn is_private(class: StorageClass<'_>) -> bool {
+    class.metadata().annotations().get(PRIVATE_ANNOTATION) != Some("false")
+}
+
+/// The parent directory of a class's new volumes, if it overrides the node's. k3s calls the parameter `nodePath`.
+pub fn of_class(class: StorageClass<'_>) -> Option<String> {
+    let mut paths = ["path", "nodePath"].into_iter().filter_map(|key| class.parameters().get(key));
+    let path = paths.find(|path| path.starts_with('/'))?.trim_end_matches('/');
+
+    Some(if is_private(class) { format!("{path}/{PRIVATE_DIRECTORY}") } else { path.into() })
 }
 
 /// The node that holds a volume, if its affinity names exactly one.

@@ -214,14 +214,14 @@ pub fn plan(
     let node = target(&cx, &record, wanted.as_deref(), &users)?;
     record.to = node.name.into();
     for (moved, claim) in record.volumes.iter_mut().zip(&claims) {
-        let parent = Class::of(cx.cache, claim).directory().or(node.volumes()).unwrap_or_default();
+        let parent = Class::of(cx.cache, claim).directory(node.volumes().unwrap_or_default());
         // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
         let name = binding::directory_name(
             &format!("{}_{}", moved.volume, record.id),
             claim.namespace(),
             claim.name(),
         );
-        moved.to_path = format!("{}/{name}", parent.trim_end_matches('/'));
+        moved.to_path = format!("{parent}/{name}");
     }
     Ok(record)
 }

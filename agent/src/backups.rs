@@ -16,6 +16,7 @@ pub(crate) mod runs;
 mod selection;
 pub(crate) mod settings;
 mod sys;
+pub(crate) mod volume_jobs;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -9,6 +9,7 @@ mod machine;
 mod managers;
 mod overlay;
 mod peer;
+mod privacy;
 mod ranges;
 mod tenants;
 mod test_pods;
@@ -202,6 +203,7 @@ pub(crate) async fn check_node(
     found.extend(network_faults(fabric));
     found.extend(blocking(apparmor::examine).await.unwrap_or_default());
     found.extend(machine::nfs_client(&cluster.store.view()).await);
+    found.extend(privacy::examine(cluster).await);
     if let Ok(Ok(host)) = blocking(netfabric::overlap::HostNetwork::read).await {
         found.extend(ranges::examine(&host, cluster.network()));
     }

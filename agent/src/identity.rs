@@ -10,7 +10,7 @@ pub(crate) mod stores;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use api::network::{ClusterNetwork, SETTINGS_KEY};
@@ -296,7 +296,7 @@ pub fn store_is_older(data: &Path) -> Option<(u64, u64)> {
 
 /// Creates a directory that only root can enter.
 pub fn make_private_directory(path: &Path) -> Result<(), IdentityError> {
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    let created = images::durable::create_directory(path, 0o700);
     created.map_err(|cause| IdentityError::File { path: path.to_path_buf(), cause })
 }
 

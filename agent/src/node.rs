@@ -15,6 +15,7 @@ pub(crate) mod processes;
 mod resolv_conf;
 mod rule_failures;
 pub(crate) mod shutdown;
+pub(crate) mod volumes;
 pub(crate) mod worker;
 
 use std::collections::BTreeSet;

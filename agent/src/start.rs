@@ -8,6 +8,7 @@ mod leader;
 pub mod reset;
 pub(crate) mod restore;
 mod store_tasks;
+pub mod volume_helper;
 mod wiring;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -36,7 +37,7 @@ use crate::members::{address, advertised, duplicate_members, timeout_factor};
 use crate::mesh::wire::{JoinAnswer, JoinRequest};
 use crate::mesh::{check_port, join};
 use crate::node::images::copies::report::ImageHealth;
-use crate::node::worker;
+use crate::node::{volumes, worker};
 use crate::recovery::{order, rebuild};
 use crate::restart;
 use crate::server;
@@ -171,6 +172,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     drill::wait_for_end(&config).await;
     // Removes the remains of interrupted uploads.
     let _ = std::fs::remove_dir_all(config.data.join("uploads"));
+    volumes::privacy::restrict_data_directories(&config.data);
     let state = State::default();
     let (requests, mut pending) = mpsc::channel::<SetupRequest>(1);
     listen::unix(&config.socket(), handler(config.clone(), state.clone(), requests))?;
@@ -183,7 +185,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     let identity = match Identity::load(&config.data)? {
         Some(identity) if half_created(&identity) => {
             warn!(
-                "the agent was stopped while creating a cluster, and the incomplete cluster was discarded: run 'skein init' or 'skein cluster restore' again"
+                "the agent was stopped while creating a cluster, and the incomplete cluster was discarded: run 'skein init' or 'skein snapshot restore' again"
             );
             identity::forget(&config.data);
             None

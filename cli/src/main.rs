@@ -23,6 +23,7 @@ fn main() -> ExitCode {
     match args.next().as_deref().and_then(std::ffi::OsStr::to_str) {
         Some("shim") => return runtime::shim::main(text(args)),
         Some("nfs-helper") => return runtime::nfs::main(text(args)),
+        Some(runtime::helper::COMMAND) => return agent::start::volume_helper::main(text(args)),
         Some("oci") => return runtime::oci::main(text(args)),
         _ => commands::completion::answer_a_tab(),
     }

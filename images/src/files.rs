@@ -4,15 +4,21 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 const RECORD_MAX: u64 = 4 << 20;
 
-/// Replaces `path` by rename, so that readers see the old or the new bytes.
+/// Replaces `path` by rename, so that readers see the old or the new bytes. It syncs nothing: see [`crate::durable`].
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    let (_, temporary) = write_beside(path, bytes, mode)?;
+    fs::rename(temporary, path)
+}
+
+/// Writes a temporary file next to `path`.
+pub(crate) fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<(File, PathBuf)> {
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let new = path.with_file_name(name);
@@ -21,7 +27,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     // The umask must not decide what a container may read.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.write_all(bytes)?;
-    fs::rename(&new, path)
+    Ok((file, new))
 }
 
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {

@@ -8,6 +8,7 @@ mod config;
 mod digest;
 pub mod distribution;
 mod dockerfile;
+pub mod durable;
 pub mod files;
 #[doc(hidden)]
 pub mod fuzzing;

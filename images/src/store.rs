@@ -68,8 +68,8 @@ impl ImageStore {
             unpacking: Mutex::default(),
         };
         files::remove_tree(&store.staging).map_err(at("clear", &store.staging))?;
-        for directory in [&store.blobs, &store.layers, &store.staging] {
-            files::private_dir(directory).map_err(at("make", directory))?;
+        for directory in [&data.join("blobs"), &store.blobs, &store.layers, &store.staging] {
+            crate::durable::create_directory(directory, 0o700).map_err(at("make", directory))?;
         }
         Ok(store)
     }
@@ -202,6 +202,7 @@ impl ImageStore {
     fn remove_layer(&self, layer: &Path) -> Result<(), StoreError> {
         let staging = self.stage();
         fs::rename(layer, &staging).map_err(at("remove layer", layer))?;
+        crate::durable::sync_parent(layer).map_err(at("remove layer", layer))?;
         files::remove_tree(&staging).map_err(at("remove", &staging))
     }
 

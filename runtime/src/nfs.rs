@@ -17,7 +17,9 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statfs::statfs;
 use serde::{Deserialize, Serialize};
 
-use crate::node::{mounts, volumes};
+use crate::helper::Job as _;
+use crate::node::mounts;
+use crate::node::volumes::jobs;
 use crate::spec::NfsExport;
 
 /// When a pod is removed, a server that takes longer than this to respond is considered down.
@@ -35,7 +37,7 @@ pub(crate) enum Job {
     /// Mounts the export unless it is mounted and usable, and binds a path inside it to another point.
     Mount { export: NfsExport, point: PathBuf, sub_path: Option<(PathBuf, PathBuf)> },
     /// Copies an image's directory into an empty volume.
-    Fill { root: PathBuf, target: PathBuf, point: PathBuf },
+    Fill(jobs::Fill),
     /// Waits for a response from the server of each mount.
     Probe { points: Vec<PathBuf> },
     /// Fails the pending requests of the mounts whose servers are down, and unmounts all if `unmount` is set.
@@ -68,20 +70,19 @@ fn run(job: Job) -> Result<(), String> {
         Job::Mount { export, point, sub_path } => {
             ensure_mounted(&export, &point)?;
             sub_path.map_or(Ok(()), |(path, pin)| {
-                let pinned = volumes::pin_sub_path(&point, &path, &pin);
+                let pinned = jobs::pin_sub_path(&point, &path, &pin);
                 pinned.map_err(|error| format!("subPath {path:?}: {error}"))
             })
         }
-        Job::Fill { root, target, point } => {
-            let watched = point.clone();
+        Job::Fill(fill) => {
+            let watched = fill.volume.clone();
             spawn(move || {
                 while statfs(&watched).is_ok() {
                     say("");
                     std::thread::sleep(HEARTBEAT);
                 }
             });
-            let filled = fs::File::open(root).and_then(|root| images::fill_volume(root, &target, &point));
-            filled.map_err(|error| {
+            fill.run().map_err(|error| {
                 format!("{error}: if the server maps root to another user, mount the volume with the option nocopy")
             })
         }

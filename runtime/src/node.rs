@@ -45,6 +45,7 @@ pub use client::ShimError;
 pub use container::{StartError, StopError};
 pub use deleted::{DeletedPod, LogRetention};
 pub use exec::{ExecEnd, ExecError, ExecSession};
+pub use file_system::jobs::{FileMetadata, FileOperation};
 pub use file_system::{FileSystem, FileSystemError, Interrupt};
 pub use mounts::mount_points_below;
 pub use prepare::PrepareError;
@@ -54,6 +55,8 @@ pub use volumes::VolumeError;
 
 use crate::bundle::HostFacts;
 use crate::cgroup::{CgroupError, Cgroups, DeviceFilter};
+use crate::helper::child::Handler;
+use crate::helper::{self, Job};
 use crate::ids::{ContainerName, PodUid};
 use crate::logs::{LogError, LogOptions, LogReceiver};
 use crate::paths::{GuardPaths, Paths};
@@ -120,6 +123,18 @@ pub enum OpenError {
     #[error("cannot create a sealed copy of {path}: {source}")]
     Executable { path: PathBuf, source: io::Error },
 }
+
+/// What the runtime does in helper processes.
+pub(crate) const JOBS: &[Handler] = &[
+    Handler::of::<volumes::jobs::PrepareMount>(),
+    Handler::of::<volumes::jobs::Fill>(),
+    Handler::of::<volumes::jobs::Unmount>(),
+    Handler::of::<volumes::jobs::MeasureUsage>(),
+    Handler::of::<exec::CheckWorkingDir>(),
+    Handler::of::<late_mounts::Attach>(),
+    Handler::of::<file_system::jobs::CopyFiles>(),
+    Handler::of::<file_system::jobs::Remount>(),
+];
 
 /// The capability's bit number.
 const CAP_SYS_RESOURCE: u32 = 24;
@@ -269,6 +284,15 @@ impl Inner {
             events,
             _lock: lock,
         })
+    }
+
+    pub async fn run_job<J: Job>(&self, job: &J) -> io::Result<J::Output> {
+        helper::run(&executable::path(&self.executable), job).await
+    }
+
+    /// For threads of the blocking pool.
+    pub fn run_job_blocking<J: Job>(&self, job: &J) -> io::Result<J::Output> {
+        tokio::runtime::Handle::current().block_on(self.run_job(job))
     }
 
     pub fn find(&self, uid: &PodUid) -> Option<Arc<Pod>> {

@@ -150,6 +150,9 @@ pub(crate) const SHARED_PID: &str = "pidns";
 /// Describes a removed pod, next to its logs.
 pub(crate) const DELETED_RECORD: &str = "pod.json";
 
+/// The directory of an attempt's pinned subPaths.
+pub(crate) const SUB_PATHS: &str = "subpaths";
+
 pub(crate) const SHIM_SOCKET: &str = "shim.sock";
 
 #[derive(Clone, Debug)]
@@ -168,6 +171,11 @@ impl ContainerPaths {
     /// The record of the attempt that wrote the kept files.
     pub fn kept_record(&self) -> PathBuf {
         self.data.with_extension("kept.json")
+    }
+
+    /// A marker that exists until a new container's volumes have been populated from its image.
+    pub fn unfilled(&self) -> PathBuf {
+        self.data.with_extension("unfilled")
     }
 
     pub fn record(&self) -> PathBuf {

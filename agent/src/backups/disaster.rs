@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 use super::catalog::{self, Manifest};
 use super::restic::{self, Restic};
 use super::settings::{self, SETTINGS, Settings};
+use super::volume_jobs::restored_directory;
 use super::{BackupError, from_json, on_disk, pending, selection};
 use crate::clock;
 use crate::config::Config;
@@ -70,7 +71,10 @@ impl Fetched {
             .await?;
             let (data, blobs) = (data.to_path_buf(), blobs.clone());
             let added = match self.restic.restore(snapshot, &staging).await {
-                Ok(restored) => on_disk(&restored, move |restored| add_blobs(&data, restored, &blobs)).await,
+                Ok(()) => {
+                    on_disk(&staging, move |staging| add_blobs(&data, &restored_directory(staging)?, &blobs))
+                        .await
+                }
                 Err(error) => Err(error),
             };
             on_disk(&staging, files::remove_tree).await?;

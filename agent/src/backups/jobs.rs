@@ -274,7 +274,7 @@ impl Backups {
         let (mut saved, mut refusal) = (SavedVolumes::default(), None::<String>);
         if !pods.is_empty() {
             let owed: Value = pods.iter().map(|pod| pod.0.clone()).collect();
-            on_disk(&self.path(OWED_HOOKS), move |path| files::write_json(path, &owed)).await?;
+            on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &owed)).await?;
         }
         for pod in &pods {
             match self.hook(pod, Phase::Pre).await {

@@ -3,6 +3,7 @@
 //! Such a volume has a path that does not exist yet, which keeps pods from starting on it. Its node restores the data
 //! next to that path, and renames it once it is complete and synced.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +12,16 @@ use api::Object;
 use api::skein_v1::VolumeCopy;
 use api::typed::{PersistentVolume, PersistentVolumeClaim};
 use control::directory::{RESTORE_ANNOTATION, provisioned_path, volume_node};
-use images::files;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tracing::{info, warn};
 
-use super::{BackupError, Backups, on_disk, selection};
+use super::volume_jobs::{CreateStaging, Publish};
+use super::{BackupError, Backups, at, selection};
 use crate::events::Report;
+use crate::node::volumes::jobs::{Remove, SyncFileSystem};
+use crate::node::volumes::run_job;
 use crate::objects::{Target, WriteOptions};
 use crate::store::shared_object;
 
@@ -116,33 +119,25 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
         let volume = selection::get(view, PersistentVolume::KIND, "", name);
         volume.is_none_or(|volume| provisioned_path(&volume).map(Path::new) != Some(path))
     };
-    if path.exists() {
-        return Ok(());
+    // An earlier agent may have published the volume without syncing the rename.
+    match run_job(SyncFileSystem(path.into())).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        synced => return synced.map_err(at(path)),
     }
+
     let mut changes = backups.cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
     let staging = beside(path, ".restoring");
-    let prepare = |staging: &Path| {
-        files::remove_tree(staging)?;
-        std::fs::create_dir_all(staging.parent().unwrap_or(staging))?;
-        files::private_dir(staging)
-    };
     let work = async {
-        on_disk(&staging, prepare).await?;
+        run_job(CreateStaging(staging.clone())).await.map_err(at(&staging))?;
         let restic = backups.open(&backups.cluster.store.view()).await?;
-        let restored = restic.restore(&copy.snapshot, &staging).await?;
-        let publish = move |path: &Path| {
-            let parent = std::fs::File::open(path.parent().unwrap_or(path))?;
-            rustix::fs::syncfs(&parent)?;
-            std::fs::rename(restored, path)?;
-            parent.sync_all()
-        };
-        on_disk(path, publish).await
+        restic.restore(&copy.snapshot, &staging).await?;
+        run_job(Publish { staging: staging.clone(), volume: path.into() }).await.map_err(at(path))
     };
     let result = tokio::select! {
         result = work => result,
         _ = changes.wait_for(is_abandoned) => Err(BackupError::Invalid("the volume was moved or deleted".into())),
     };
-    let _ = on_disk(&staging, files::remove_tree).await;
+    let _ = run_job(Remove(staging)).await;
     result
 }
 

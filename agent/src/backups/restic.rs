@@ -4,9 +4,8 @@
 //! repository's locks that belong to this cluster. Commands that only read take no lock.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ffi::{CString, OsStr};
+use std::ffi::OsStr;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -20,7 +19,10 @@ use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 
 use super::catalog::{OURS, Snapshot};
 use super::directory::Tunnel;
+use super::volume_jobs::CONFINED_RESTIC;
 use super::{BackupError, at, from_json, sys};
+use crate::node::volumes;
+use crate::node::volumes::jobs::Resolve;
 
 /// The directory of restic's cache and temporary files, below the data directory.
 pub const DIRECTORY: &str = "restic";
@@ -92,6 +94,10 @@ pub async fn version(node: &str) -> Result<(u32, u32), BackupError> {
     version.filter(|version| *version >= OLDEST).ok_or_else(|| BackupError::NoRestic { node: node.into() })
 }
 
+async fn resolve(path: &Path) -> Result<PathBuf, BackupError> {
+    volumes::run_job(Resolve(path.into())).await.map_err(at(path))
+}
+
 impl Restic {
     pub async fn new(
         data: &Path,
@@ -122,7 +128,7 @@ impl Restic {
     }
 
     /// `launcher` is the command line up to restic's own arguments.
-    fn command_with(&self, launcher: &[&str], arguments: &[&str], confined: Option<&Path>) -> Command {
+    fn command_with(&self, launcher: &[&str], arguments: &[&str]) -> Command {
         let BackupRepository { location, credentials } = &self.repository;
         let mut command = Command::new(launcher[0]);
         command.args(&launcher[1..]).args(["--quiet", "--cleanup-cache"]);
@@ -145,13 +151,19 @@ impl Restic {
             .env("RESTIC_CACHE_DIR", self.directory.join("cache"))
             .env("TMPDIR", self.directory.join("tmp"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        let confined = confined.and_then(|path| CString::new(path.as_os_str().as_bytes()).ok());
-        sys::prepare(&mut command, format!("skein-{}", self.cluster), confined);
+        sys::prepare(&mut command, format!("skein-{}", self.cluster));
         command
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        self.command_with(&["restic"], arguments, None)
+        self.command_with(&["restic"], arguments)
+    }
+
+    /// A command that reads or writes a directory which a container controls.
+    fn confined(&self, directory: &Path, arguments: &[&str]) -> Command {
+        let launcher =
+            [volumes::EXECUTABLE, runtime::helper::COMMAND, CONFINED_RESTIC, &directory.to_string_lossy()];
+        self.command_with(&launcher, arguments)
     }
 
     /// Runs a command while `exchange` serves its input and output.
@@ -213,7 +225,7 @@ impl Restic {
     /// out. In an empty PID namespace, it finds none and signals none.
     pub async fn unlock(&self) -> Result<(), BackupError> {
         let launcher = ["unshare", "--pid", "--fork", "--kill-child", "restic"];
-        self.run(self.command_with(&launcher, &["unlock"], None), SHORT_STALL).await.map(drop)
+        self.run(self.command_with(&launcher, &["unlock"]), SHORT_STALL).await.map(drop)
     }
 
     /// The snapshots that any cluster has written. restic omits those that it cannot read, and still succeeds.
@@ -255,20 +267,28 @@ impl Restic {
     }
 
     fn backup(&self, tags: &[String], confined: Option<&Path>) -> Command {
-        let mut command =
-            self.command_with(&["restic"], &["backup", "--json", "--host", &self.node], confined);
+        let arguments = ["backup", "--json", "--host", &self.node];
+        let mut command = match confined {
+            Some(directory) => self.confined(directory, &arguments),
+            None => self.command(&arguments),
+        };
         command.args(tags.iter().map(|tag| format!("--tag={tag}")));
         command
     }
 
     /// Saves a directory as the only entry of a snapshot. `options` are further arguments of `restic backup`.
     pub async fn save(&self, path: &Path, tags: &[String], options: &[&str]) -> Result<Saved, BackupError> {
-        let path = tokio::fs::canonicalize(path).await.map_err(at(path))?;
+        let path = resolve(path).await?;
         let mut command = self.backup(tags, Some(&path));
-        command.current_dir(path.parent().unwrap_or(&path)).args(options);
+        command.args(options);
         command.arg("--").arg(path.file_name().unwrap_or(OsStr::new("/")));
         let output =
             self.run_with(command, STALL, Accept::VanishedFiles, |_, output| read_all(output)).await?;
+
+        // restic may have seen only the symlink that a relocation leaves.
+        if resolve(&path).await? != path {
+            return Err(self.failure("the volume's directory was moved during the backup: try again".into()));
+        }
         summary(&output)
     }
 
@@ -312,18 +332,14 @@ impl Restic {
         self.run_with(self.dump(snapshot, name), STALL, Accept::OnlyComplete, exchange).await
     }
 
-    /// Restores what [`Restic::save`] saved into the empty directory `parent`, and returns its path.
-    pub async fn restore(&self, snapshot: &str, parent: &Path) -> Result<PathBuf, BackupError> {
-        let parent = tokio::fs::canonicalize(parent).await.map_err(at(parent))?;
-        let mut command = self.command_with(&["restic"], &["restore", "--no-lock"], Some(&parent));
+    /// Restores what [`Restic::save`] saved into the empty directory `parent`, as its only entry.
+    pub async fn restore(&self, snapshot: &str, parent: &Path) -> Result<(), BackupError> {
+        let parent = resolve(parent).await?;
+        let mut command = self.confined(&parent, &["restore", "--no-lock"]);
         command.args((self.version >= SPARSE).then_some("--sparse"));
         command.arg("--target").arg(&parent).args(["--", snapshot]);
         self.run(command, STALL).await?;
-        let entries: Vec<_> = std::fs::read_dir(&parent).map_err(at(&parent))?.flatten().take(2).collect();
-        match entries.as_slice() {
-            [only] if only.file_type().is_ok_and(|kind| kind.is_dir()) => Ok(only.path()),
-            _ => Err(BackupError::Unreadable(format!("snapshot {snapshot} does not hold one directory"))),
-        }
+        Ok(())
     }
 
     pub async fn forget(&self, snapshots: &[String]) -> Result<(), BackupError> {

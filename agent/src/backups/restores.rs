@@ -4,23 +4,23 @@
 //! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]).
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use api::Object;
 use api::skein_v1::{BackupVolume, MoveRequest, RestoringVolume, VolumeCopy, VolumeRestore, VolumeRestoring};
 use api::typed::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
-use control::directory::{DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
+use control::directory::{self, DIRECTORY_FINALIZER, VOLUMES_DIR_ANNOTATION};
 use control::health::{Health, nodes_with_health};
-use images::files;
 use raft_store::View;
 use serde_json::{Value, json};
 
 use super::catalog::{self, Manifest, Snapshot};
 use super::restic::Restic;
-use super::{BackupError, Backups, on_disk, pending, selection};
+use super::volume_jobs::Publish;
+use super::{BackupError, Backups, at, pending, selection};
 use crate::clock;
 use crate::node::moves::{Fill, Filling, Mover};
+use crate::node::volumes;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
 use crate::recovery::AUDIT;
@@ -44,15 +44,10 @@ pub fn fill(backups: Arc<Backups>) -> Fill {
 impl Backups {
     async fn fill(&self, Filling { origin, claim, directory, .. }: Filling) -> Result<(), BackupError> {
         let restic = self.open(&self.view().await?).await?;
-        let restored = restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
-        // The restored directory takes the place of its parent, to keep its own owner, mode and attributes.
-        let replace = move |directory: &Path| {
-            let aside = pending::beside(directory, "~");
-            files::remove_tree(&aside)?;
-            std::fs::rename(restored, &aside)?;
-            std::fs::rename(aside, directory)
-        };
-        on_disk(&directory, replace).await
+        restic.restore(origin[&claim].as_str().unwrap_or(""), &directory).await?;
+
+        let publish = Publish { staging: directory.clone(), volume: directory.clone() };
+        volumes::run_job(publish).await.map_err(at(&directory))
     }
 
     pub async fn restore(
@@ -164,11 +159,8 @@ fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, 
     };
     let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
     let class = selection::get(view, StorageClass::KIND, "", class);
-    let of_class = class.as_ref().and_then(|class| {
-        let paths = ["path", "nodePath"].map(|key| StorageClass::of(class).parameters().get(key));
-        paths.into_iter().flatten().find(|path| path.starts_with('/'))
-    });
-    Ok((name.into(), of_class.unwrap_or(default).into()))
+    let of_class = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
+    Ok((name.into(), of_class.unwrap_or_else(|| default.into())))
 }
 
 /// A volume that waits for the source's data, and its claim: the existing one, or one like the source's.

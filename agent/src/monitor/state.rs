@@ -1,14 +1,15 @@
 //! `/metrics`: this agent's counters, and the cluster's state as this node sees it. It needs no quorum.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::PoisonError;
 
+use api::Object;
 use api::skein_v1::BackupResult;
 use api::typed::{ConditionStatus, PersistentVolume, PersistentVolumeClaim, Pod};
-use api::{Object, keys};
-use control::directory::{provisioned_path, volume_node};
+use control::directory::provisioned_path;
 use control::health::{Health, nodes_with_health};
-use nix::sys::statvfs::statvfs;
+use futures_util::future::join_all;
 use raft_store::{Status, View};
 
 use super::Monitor;
@@ -18,7 +19,8 @@ use crate::cluster::Cluster;
 use crate::identity::{pki, roster};
 use crate::metrics::METRICS;
 use crate::node::images::copies::report::ImageHealth;
-use crate::store::decode_object;
+use crate::node::volumes;
+use crate::node::volumes::jobs::{MeasureSpace, Space};
 use crate::store::object_cache::ObjectCache;
 
 const POD_STATES: [&str; 6] = ["unscheduled", "pending", "unready", "ready", "succeeded", "failed"];
@@ -222,28 +224,34 @@ fn backups(page: &mut Page, view: &View) {
 
 /// The data directory and this node's volumes. A volume reports the file system that it is on.
 async fn disks(page: &mut Page, cluster: &Cluster, view: &View) {
-    let prefix = keys::prefix(PersistentVolume::KIND, None);
-    let volumes = view.prefix(prefix.as_bytes(), None).filter_map(|entry| {
-        let volume =
-            decode_object(entry).ok().filter(|volume| volume_node(volume) == Some(cluster.name()))?;
+    let data = cluster.config.data.clone();
+    let space = clock::blocking(move || Space::of(&data)).await.unwrap_or_default();
+    add_space(page, "skein_disk", space.map(|space| (Vec::new(), space)).as_slice());
+
+    let mut claims = BTreeMap::new();
+    for volume in volumes::on_node(view, cluster.name()) {
+        let Some(path) = provisioned_path(&volume) else { continue };
         let claim = PersistentVolume::of(&volume).spec().claim_ref();
         let claim = labels([("namespace", claim.namespace()), ("persistentvolumeclaim", claim.name())]);
-        Some((claim, PathBuf::from(provisioned_path(&volume)?)))
-    });
-    let volumes: Vec<(Labels, PathBuf)> = volumes.collect();
-    let data = vec![(Vec::new(), cluster.config.data.clone())];
-    for (prefix, places) in [("skein_disk", data), ("kubelet_volume_stats", volumes)] {
-        let measure = |(labels, path): (Labels, PathBuf)| {
-            let disk = statvfs(&path).ok()?;
-            let blocks = [disk.blocks(), disk.blocks_available(), disk.blocks() - disk.blocks_free()];
-            Some((labels, blocks.map(|count| (count * disk.fragment_size()) as f64)))
-        };
-        let sizes: Vec<_> = clock::blocking(move || places.into_iter().filter_map(measure).collect())
-            .await
-            .unwrap_or_default();
-        for (index, what) in ["capacity", "available", "used"].into_iter().enumerate() {
-            let rows = sizes.iter().map(|(labels, bytes)| (labels.clone(), bytes[index]));
-            page.add(&format!("{prefix}_{what}_bytes"), "Space on the file system", rows);
-        }
+        claims.insert(PathBuf::from(path), claim);
     }
+
+    // The volumes on a disk that does not respond are left out.
+    let groups = volumes::by_parent(claims.keys().cloned()).into_iter();
+    let queries = groups.map(|(parent, volumes)| volumes::query(MeasureSpace { parent, volumes }));
+    let measured = join_all(queries).await.into_iter().flat_map(Result::unwrap_or_default);
+
+    let rows: Vec<_> = measured.filter_map(|(path, space)| Some((claims.remove(&path)?, space))).collect();
+    add_space(page, "kubelet_volume_stats", &rows);
+}
+
+fn add_space(page: &mut Page, prefix: &str, disks: &[(Labels, Space)]) {
+    let mut add = |what: &str, bytes: fn(&Space) -> u64| {
+        let rows = disks.iter().map(|(labels, space)| (labels.clone(), bytes(space) as f64));
+        page.add(&format!("{prefix}_{what}_bytes"), "Space on the file system", rows);
+    };
+
+    add("capacity", |space| space.capacity);
+    add("available", |space| space.available);
+    add("used", |space| space.used);
 }

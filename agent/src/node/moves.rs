@@ -2,6 +2,7 @@
 //!
 //! `control::moves` decides. A move lives in the store, so each node continues its part after a restart.
 
+pub(crate) mod jobs;
 mod record;
 mod replacements;
 mod source;
@@ -10,7 +11,7 @@ mod target;
 pub(crate) mod tree;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -32,7 +33,8 @@ use crate::events::Report;
 use crate::identity::roster;
 use crate::mesh::wire::{Request, Response};
 use crate::node::images::Images;
-use crate::node::worker::claims;
+use crate::node::volumes;
+use crate::node::volumes::jobs::Remove;
 use crate::objects::{Freshness, Objects};
 use crate::store::Subscription;
 use record::object;
@@ -53,7 +55,7 @@ pub struct Filling {
     pub directory: PathBuf,
 }
 
-/// Fills an empty directory. It must stop writing when its future is dropped.
+/// Fills an empty directory durably. It must stop writing when its future is dropped.
 pub type Fill =
     Arc<dyn Fn(Filling) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
 
@@ -203,7 +205,7 @@ async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &A
         },
         Action::Fail(reason) => moves::failed(record, reason),
         Action::Remove(paths) => {
-            target.release().await;
+            target.release();
             remove(mover, record, paths).await;
             VolumeMove { is_closed: true, ..record.clone() }
         }
@@ -222,10 +224,11 @@ async fn remove(mover: &Mover, record: &VolumeMove, paths: &[String]) {
                 tokio::time::sleep(TICK).await;
                 continue;
             };
-            let (own, is_live) = (path.clone(), moves::is_volume(&view, cluster.name(), path));
-            let removed =
-                clock::blocking(move || if is_live { Ok(()) } else { claims::remove(Path::new(&own)) });
-            let Err(error) = removed.await.map_err(std::io::Error::other).flatten() else { break };
+            if moves::is_volume(&view, cluster.name(), path) {
+                break;
+            }
+
+            let Err(error) = volumes::run_job(Remove(path.into())).await else { break };
             warn!(path, %error, "cannot remove the discarded directory of a moved volume");
             if let Some(volume) = object(&view, PersistentVolume::KIND, "", &moved.volume) {
                 let message = format!("{path} on {}: {error}", cluster.name());

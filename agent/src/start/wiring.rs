@@ -36,7 +36,7 @@ use crate::node::images::Images;
 use crate::node::ingress::ports::IngressState;
 use crate::node::worker::PodHost;
 use crate::node::worker::addresses::Addresses;
-use crate::node::{StatusSources, dns, shutdown, worker};
+use crate::node::{StatusSources, dns, shutdown, volumes, worker};
 use crate::objects::{Objects, token_secrets};
 use crate::recovery::{Recovery, backup, rebuild};
 use crate::server::audit::AuditLog;
@@ -204,7 +204,7 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(node::deleted_logs::run(cluster.clone(), runtime.clone()));
     spawn(node::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
     spawn(worker::run(host.clone(), events));
-    spawn(worker::claims::run(cluster.clone(), objects.clone()));
+    spawn(volumes::run(cluster.clone(), objects.clone()));
     spawn(fabric::substitute::run(cluster.clone(), ingress.clone()));
     spawn(dns::run(cluster.clone(), fabric.clone()));
     spawn(node::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));

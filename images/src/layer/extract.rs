@@ -6,7 +6,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead, ErrorKind, Read};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,6 +21,7 @@ use super::export::{at, is_of_kernel, kernel_error};
 use super::meta::Meta;
 use super::pax::Records;
 use super::{BYTES_MAX, LayerError, decompress, each_entry, link_target, make, normalise, sparse};
+use crate::durable::Unsynced;
 use crate::inroot::{make_dirs_in_root, open_in_root, open_real};
 
 /// Where an archive is extracted, and how its entries are kept there.
@@ -32,9 +33,14 @@ pub enum Confinement<'a> {
     Local { directory: &'a OwnedFd, name: &'a Path },
 }
 
-/// `owner` replaces the owners in the archive, which may be compressed with gzip or zstd.
-pub fn extract(archive: impl BufRead, into: &Confinement<'_>, owner: Option<(u32, u32)>) -> io::Result<()> {
-    let mut extract = Extract { into, owner, open: Vec::new() };
+/// `owner` replaces the owners in the archive, which may be compressed with gzip or zstd. Returns what has changed in
+/// a container, for the caller to sync.
+pub fn extract(
+    archive: impl BufRead,
+    into: &Confinement<'_>,
+    owner: Option<(u32, u32)>,
+) -> io::Result<Unsynced> {
+    let mut extract = Extract { into, owner, open: Vec::new(), unsynced: Unsynced::default() };
     let read = each_entry(decompress(archive)?, &mut |path, records, header, target, data| {
         let failed = |source| LayerError::Write { path: path.into(), source };
         extract.entry(path, records, header, target, data).map_err(failed)
@@ -46,7 +52,7 @@ pub fn extract(archive: impl BufRead, into: &Confinement<'_>, owner: Option<(u32
         LayerError::Damaged(cause) => io::Error::other(format!("invalid or incomplete tar archive: {cause}")),
         other => io::Error::other(other.to_string().replace("layer", "archive")),
     })?;
-    closed
+    closed.map(|()| extract.unsynced)
 }
 
 struct Extract<'a> {
@@ -54,6 +60,7 @@ struct Extract<'a> {
     owner: Option<(u32, u32)>,
     /// The directories above the current entry. Their modes and times are set when the archive leaves them.
     open: Vec<(PathBuf, File, Meta)>,
+    unsynced: Unsynced,
 }
 
 impl Extract<'_> {
@@ -74,6 +81,7 @@ impl Extract<'_> {
         // The destination keeps its own mode and owner.
         let Some(name) = path.file_name() else { return Ok(()) };
         let parent = self.parent(&path)?;
+        self.changed(&parent)?;
         let meta = self.meta(header, records)?;
         let target =
             || link_target(target, records).ok_or_else(|| io::Error::other("the link has no target"));
@@ -108,6 +116,13 @@ impl Extract<'_> {
                 replace(&parent, name, |new| Ok(linkat(&from, first, &parent, new, AtFlags::empty())?))
             }
             _ => Err(io::Error::other("unknown type of archive entry")),
+        }
+    }
+
+    fn changed(&mut self, file: impl AsFd) -> io::Result<()> {
+        match self.into {
+            Confinement::Container { .. } => self.unsynced.add(file),
+            Confinement::Local { .. } => Ok(()),
         }
     }
 
@@ -189,7 +204,7 @@ impl Extract<'_> {
     }
 
     fn file(
-        &self,
+        &mut self,
         parent: &OwnedFd,
         name: &OsStr,
         meta: &Meta,
@@ -206,6 +221,7 @@ impl Extract<'_> {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
             return replace(parent, name, |new| {
                 let file = fill(openat(parent, new, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())?;
+                self.changed(&file)?;
                 match meta.apply(&file) {
                     // File systems such as FAT have no owners and modes, and NFS may map root to another user.
                     Err(error) if error.kind() == ErrorKind::PermissionDenied && self.owner.is_some() => {
@@ -222,13 +238,15 @@ impl Extract<'_> {
         if fstat(&mounted)?.st_mode & libc::S_IFMT != libc::S_IFREG {
             return Err(io::Error::other("cannot overwrite a mount point that is not a regular file"));
         }
-        fill(File::create(format!("/proc/self/fd/{}", mounted.as_raw_fd()))?).map(drop)
+        let file = fill(File::create(format!("/proc/self/fd/{}", mounted.as_raw_fd()))?)?;
+        self.changed(file)
     }
 
     /// Finishes the directories that do not contain `next`.
     fn close_directories(&mut self, next: Option<&Path>) -> io::Result<()> {
         let is_left = |path: &Path| next.is_none_or(|next| next == path || !next.starts_with(path));
         while let Some((path, directory, meta)) = self.open.pop_if(|(path, ..)| is_left(path)) {
+            self.changed(&directory)?;
             match meta.apply(&directory) {
                 // The directory existed, and belongs to another user or is mounted read-only.
                 Err(error)
@@ -300,7 +318,7 @@ mod tests {
     fn download(archive: &[u8], directory: &Path) -> io::Result<()> {
         let own = directory.metadata().map(|stat| (stat.uid(), stat.gid())).ok();
         let directory = File::open(directory).unwrap().into();
-        extract(archive, &Confinement::Local { directory: &directory, name: Path::new("top") }, own)
+        extract(archive, &Confinement::Local { directory: &directory, name: Path::new("top") }, own).map(drop)
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A stand-in for the `skein` binary in this crate's tests, with only the `shim` and `oci` subcommands.
+//! A stand-in for the `skein` binary in this crate's tests, with only the subcommands that the runtime calls.
 
 use std::process::ExitCode;
 
@@ -7,6 +7,7 @@ fn main() -> ExitCode {
     match args.next().as_deref() {
         Some("oci") => runtime::oci::main(args),
         Some("shim") => runtime::shim::main(args),
+        Some(runtime::helper::COMMAND) => runtime::helper::child::main(&args.next().unwrap_or_default(), &[]),
         _ => ExitCode::from(2),
     }
 }

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::Mount;
+use serde::{Deserialize, Serialize};
 
 use super::{BundleError, BundleInput, strings};
 use crate::spec::Propagation;
@@ -17,7 +18,7 @@ const STANDARD_DEVICES: [&str; 6] =
     ["/dev/null", "/dev/zero", "/dev/full", "/dev/tty", "/dev/random", "/dev/urandom"];
 
 /// A resolved mount: an existing host path and its target in the container.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct BindMount {
     pub source: PathBuf,
     pub target: String,
@@ -26,7 +27,7 @@ pub(crate) struct BindMount {
     pub origin: Origin,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Origin {
     /// Provided without being requested, such as /etc/hosts.
     Implicit,
@@ -36,7 +37,7 @@ pub(crate) enum Origin {
 }
 
 /// The changes to the mounts of a container that is created but not started.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LateMounts {
     /// Parent paths first.
     pub binds: Vec<LateBind>,
@@ -45,7 +46,7 @@ pub(crate) struct LateMounts {
     pub has_console: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LateBind {
     pub bind: BindMount,
     pub allows_devices: bool,

@@ -236,10 +236,14 @@ pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
         let file = pod.paths.container(&name, attempt).exit();
         // The container may have exited before its shim did.
         let known = files::read_json::<Exit>(&file).unwrap_or_default();
-        let exit = known.unwrap_or_else(|| Exit::shim_lost(started_at, clock::wall()));
-        if let Err(error) = files::write_json(&file, &exit) {
-            tracing::warn!(%uid, container = %name, %error, "cannot record the container's exit");
-        }
+        let exit = known.unwrap_or_else(|| {
+            // This needs no sync: without the record, the next agent finds the container lost again.
+            let exit = Exit::shim_lost(started_at, clock::wall());
+            if let Err(error) = files::write_json(&file, &exit) {
+                tracing::warn!(%uid, container = %name, %error, "cannot record the container's exit");
+            }
+            exit
+        });
         if pod.exited(&name, attempt, &exit) {
             inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }

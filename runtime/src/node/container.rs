@@ -16,7 +16,7 @@ use crate::oci;
 use crate::shim::protocol::{Answer, Call, Create, Refusal};
 use crate::spec::ContainerSpec;
 use crate::state::{ContainerState, ContainerStatus, Exit, ExitReason, Started};
-use images::files;
+use images::{durable, files};
 
 /// How long a killed container may take to be reaped before its cgroup is killed as a whole.
 const KILL_WAIT: Duration = Duration::from_secs(10);
@@ -265,7 +265,7 @@ async fn run(
             .restrict_devices(&inner.device_filter, uid, &spec.name, &devices)
             .map_err(PrepareError::from)?;
     }
-    blocking(move || late_mounts::attach(&late, pid)).await?;
+    late_mounts::attach(inner, uid, late, pid).await?;
     if spec.resources.memory_limit_bytes.is_some() {
         inner.cgroups.limit_swap(uid, &spec.name, spec.resources.swap_bytes).map_err(PrepareError::from)?;
     }
@@ -305,7 +305,8 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
     };
     debug_assert_eq!(exit.reason, ExitReason::CannotRun);
     let file = pod.paths.container(&spec.name, spec.attempt).exit();
-    if let Err(error) = files::write_json(&file, &exit) {
+    let record = exit.clone();
+    if let Err(error) = blocking(move || durable::write_json(&file, &record)).await {
         tracing::warn!(container = %spec.name, %error, "cannot record the container's exit");
     }
     pod.exited(&spec.name, spec.attempt, &exit);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use libcontainer::oci_spec::runtime::Spec;
 use nix::fcntl::OFlag;
+use serde::{Deserialize, Serialize};
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 
@@ -17,6 +18,7 @@ use super::terminal::Terminal;
 use super::{Inner, Runtime, blocking};
 use crate::apparmor::{self, AppArmorError};
 use crate::bundle::{self, BundleError};
+use crate::helper::Job;
 use crate::ids::{ContainerName, PodUid};
 use crate::paths::ContainerPaths;
 use crate::shim::protocol::{Call, Refusal};
@@ -114,8 +116,13 @@ impl Inner {
             }
             Err(ShimError::Refused(Refusal::Runtime { code, message })) => {
                 // libcontainer does not report which call failed, so check the working directory here.
-                let root = format!("/proc/{}/root", started.pid);
-                let failure = blocking(move || working_dir_failure(&root, &cwd?)).await;
+                let failure = match cwd {
+                    Some(directory) => self
+                        .run_job(&CheckWorkingDir { pid: started.pid, directory })
+                        .await
+                        .unwrap_or_default(),
+                    None => None,
+                };
                 let (code, message) = failure.map_or((run_code(code, &message), message), |why| (126, why));
                 return Err(ExecError::CannotRun { code, message });
             }
@@ -131,11 +138,28 @@ impl Inner {
     }
 }
 
-fn working_dir_failure(root: &str, directory: &str) -> Option<String> {
-    let root = std::os::fd::OwnedFd::from(std::fs::File::open(root).ok()?);
-    let flags = nix::fcntl::OFlag::O_PATH | nix::fcntl::OFlag::O_DIRECTORY;
-    let error = images::open_in_root(&root, directory.as_ref(), flags).err()?;
-    Some(format!("cannot change to the working directory {directory}: {error}"))
+/// Explains why a container's process cannot change to a directory, which may be on a volume.
+#[derive(Serialize, Deserialize)]
+pub(super) struct CheckWorkingDir {
+    pid: i32,
+    directory: String,
+}
+
+impl Job for CheckWorkingDir {
+    const NAME: &'static str = "check-working-dir";
+    type Output = Option<String>;
+
+    fn subject(&self) -> String {
+        format!("{} of process {}", self.directory, self.pid)
+    }
+
+    fn run(self) -> io::Result<Option<String>> {
+        let CheckWorkingDir { pid, directory } = self;
+        let root = std::fs::File::open(format!("/proc/{pid}/root"))?;
+
+        let opened = images::open_in_root(&root, directory.as_ref(), OFlag::O_PATH | OFlag::O_DIRECTORY);
+        Ok(opened.err().map(|error| format!("cannot change to the working directory {directory}: {error}")))
+    }
 }
 
 impl ExecSession {

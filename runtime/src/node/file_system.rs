@@ -1,38 +1,33 @@
 //! Opens a container's file system, with its volumes, for copying files: whether it runs, has stopped or has never
 //! started.
 //!
-//! The result is a detached mount tree that exists only while it is open, so a killed agent leaves nothing behind.
+//! The result is a detached mount tree in a helper process, so a killed agent leaves nothing behind.
 //! A root that was not mounted, as after a reboot or a failed start, stays mounted until the next start or the removal.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead, ErrorKind, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+pub(crate) mod jobs;
+
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use images::{Confinement, files, make_dirs_in_root, open_in_root};
+use images::files;
 use libcontainer::oci_spec::runtime::Spec;
-use nix::fcntl::{OFlag, readlinkat};
-use nix::mount::MsFlags;
-use nix::sched::{CloneFlags, setns, unshare};
-use nix::sys::stat::{Mode, SFlag, mknodat};
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 
 use super::pod::Pod;
 use super::prepare::{self, PrepareError, Record, at};
-use super::{Inner, Runtime, blocking, mounts, nfs, volumes};
-use crate::bundle::{self, BindMount};
+use super::{Inner, Runtime, blocking, executable, mounts, nfs, volumes};
+use crate::bundle;
+use crate::helper::Helper;
 use crate::ids::{ContainerName, PodUid};
 use crate::spec::ContainerSpec;
 use crate::state::ContainerStatus;
-use crate::sys;
-use crate::thread::on_own_thread;
+use jobs::{CopyFiles, FileMetadata, FileOperation, MainProcess, Remount, Root};
 
 /// How long an interrupted copy may take to close its files.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// The kernel's limit on a chain of symlinks.
-const LINKS_MAX: usize = 40;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileSystemError {
@@ -60,13 +55,35 @@ impl Copies {
     }
 }
 
-/// A container's files. No path leads outside them. All methods block.
+/// A container's files, which a helper process has opened for one operation.
 pub struct FileSystem {
-    root: OwnedFd,
-    working_dir: PathBuf,
-    user: (u32, u32),
-    /// Last, so that the root is closed before a start continues.
+    helper: Helper,
+    stream: Option<UnixStream>,
+    /// Last, so that the helper is stopped before a start continues.
     interrupt: Interrupt,
+}
+
+impl FileSystem {
+    pub fn interrupt(&self) -> Interrupt {
+        self.interrupt.clone()
+    }
+
+    /// Starts the operation. Returns the metadata of the path if it exists, and the stream for the archive.
+    pub async fn begin(
+        &mut self,
+        path: &str,
+        operation: FileOperation,
+    ) -> io::Result<(Option<FileMetadata>, UnixStream)> {
+        let stream = self.stream.take().ok_or(io::ErrorKind::NotConnected)?;
+
+        self.helper.send(&(path, operation)).await?;
+        Ok((self.helper.receive().await?, stream))
+    }
+
+    /// Waits for the result of the operation. Cancel-safe.
+    pub async fn finish(&mut self) -> io::Result<()> {
+        self.helper.finish().await
+    }
 }
 
 /// Signals that a copy must end, because its container is being started or removed.
@@ -104,21 +121,10 @@ impl Runtime {
         target: PathBuf,
     ) -> io::Result<()> {
         let Some(pod) = self.inner.find(uid) else { return Ok(()) };
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
-        blocking(move || {
-            let _changing = pod.changing.blocking_lock();
-            let Ok((namespace, _)) = mount_namespace(&inner, &pod, &uid, &name) else { return Ok(()) };
-            // Connecting to a socket needs no writable mount.
-            let tree = detached(&source, true)?;
-            on_own_thread(|| {
-                unshare(CloneFlags::CLONE_FS)?;
-                setns(namespace, CloneFlags::CLONE_NEWNS)?;
-                // Nothing can be mounted on a deleted file. After an interrupted attempt, there is no mount.
-                let _ = nix::mount::umount2(&target, nix::mount::MntFlags::MNT_DETACH);
-                sys::attach_mount(&tree, &target)
-            })
-        })
-        .await
+        let _changing = pod.changing.lock().await;
+        let Ok((process, _)) = main_process(&self.inner, &pod, uid, name) else { return Ok(()) };
+
+        self.inner.run_job(&Remount { process, source, target }).await
     }
 
     /// Opens the files of a container in any state. The image is the recorded one, not that of `spec`.
@@ -133,7 +139,7 @@ impl Runtime {
                     let records = [paths.record(), paths.kept_record()];
                     let record = records.iter().find_map(|path| files::read_json::<Record>(path).ok()?);
                     let image = record.ok_or(FileSystemError::NoFiles)?.image;
-                    Ok(stopped(&inner, &pod, &ContainerSpec { image, ..spec })?)
+                    stopped(&inner, &pod, &ContainerSpec { image, ..spec })
                 }
                 opened => opened,
             }
@@ -142,23 +148,17 @@ impl Runtime {
     }
 }
 
-/// A running container's mount namespace, and the number of its attempt.
-fn mount_namespace(
+/// A running container's main process, and the number of its attempt.
+fn main_process(
     inner: &Inner,
     pod: &Pod,
     uid: &PodUid,
     name: &ContainerName,
-) -> Result<(File, u32), FileSystemError> {
+) -> Result<(MainProcess, u32), FileSystemError> {
     let state = pod.container(name).ok_or(FileSystemError::NotRunning)?;
     let ContainerStatus::Running(started) = state.status else { return Err(FileSystemError::NotRunning) };
-    let namespace =
-        File::open(format!("/proc/{}/ns/mnt", started.pid)).map_err(|_| FileSystemError::NotRunning)?;
-    // The process may have exited, and another may have taken its ID.
-    let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", started.pid)).unwrap_or_default();
-    if !cgroups.contains(&inner.cgroups.container(uid, name)) {
-        return Err(FileSystemError::NotRunning);
-    }
-    Ok((namespace, state.attempt))
+    let process = MainProcess { pid: started.pid, cgroup: inner.cgroups.container(uid, name) };
+    Ok((process, state.attempt))
 }
 
 fn running(
@@ -170,27 +170,23 @@ fn running(
     if inner.is_frozen(uid) {
         return Err(FileSystemError::Frozen);
     }
-    let (namespace, attempt) = mount_namespace(inner, pod, uid, name)?;
-    // The copy runs on a thread of the agent.
+    let (main, attempt) = main_process(inner, pod, uid, name)?;
+    // A helper that waits for a dead server would keep its mount alive.
     nfs::probe(inner, uid).map_err(at("open the container's volumes"))?;
-    let root = on_own_thread(|| {
-        unshare(CloneFlags::CLONE_FS)?;
-        setns(namespace, CloneFlags::CLONE_NEWNS)?;
-        detached(Path::new("/"), false)
-    });
-    let root = root.map_err(at("open the container's root"))?;
+
     let config = files::read_json::<Spec>(&pod.paths.container(name, attempt).bundle.join("config.json"));
     let process = config.map_err(at("read the bundle"))?.and_then(|config| config.process().clone());
     let process = process.ok_or(FileSystemError::NotRunning)?;
-    let (working_dir, user) = (process.cwd().clone(), (process.user().uid(), process.user().gid()));
-    Ok(FileSystem { root, working_dir, user, interrupt: Interrupt(pod.copies.0.subscribe()) })
+    let user = (process.user().uid(), process.user().gid());
+
+    open(inner, pod, Root::Running(main), process.cwd().clone(), user)
 }
 
-fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, PrepareError> {
+fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem, FileSystemError> {
     let last = prepare::last_attempt(&pod.paths.container(&spec.name, 0))
         .map_err(at("list the container's files"))?;
     let paths = pod.paths.container(&spec.name, last.unwrap_or(0));
-    let (layers, image) = inner.images.unpacked(&spec.image)?;
+    let (layers, image) = inner.images.unpacked(&spec.image).map_err(PrepareError::from)?;
     if !volumes::is_mount_point(&paths.rootfs()).unwrap_or(false) {
         // After a reboot, overlayfs refuses the work directory of a volatile mount.
         let created = files::remove_tree(&paths.work())
@@ -201,123 +197,32 @@ fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem,
     let plain = mounts::handle(&paths.rootfs()).map_err(at("open the container's root"))?;
     let mut binds = prepare::pod_binds(&pod.paths, spec);
     binds.retain(|bind| bind.source.is_file());
-    binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec)?);
+    binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec).map_err(PrepareError::from)?.binds);
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
-    let root = on_own_thread(|| assemble(&paths.rootfs(), &binds, spec.security.read_only_root));
+    let root = Root::Stopped { rootfs: paths.rootfs(), binds, read_only: spec.security.read_only_root };
     // A missing user may be why the container does not start, and a copy may add it.
     let user =
         bundle::resolve_user(&plain, &spec.security, &image.user).map_or((0, 0), |user| (user.uid, user.gid));
-    Ok(FileSystem {
-        root: root.map_err(at("mount the container's volumes"))?,
-        working_dir: bundle::working_dir(spec, &image).into(),
-        user,
-        interrupt: Interrupt(pod.copies.0.subscribe()),
-    })
+
+    open(inner, pod, root, bundle::working_dir(spec, &image).into(), user)
 }
 
-/// Mounts the volumes below a root, in a mount namespace that ends with the calling thread.
-fn assemble(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<OwnedFd> {
-    unshare(CloneFlags::CLONE_NEWNS)?;
-    mounts::make_private(Path::new("/"))?;
-    let root = mounts::handle(rootfs)?;
-    for bind in binds {
-        let attach = || {
-            let point = mount_point(&root, Path::new(&bind.target), bind.source.is_dir())?;
-            let point = format!("/proc/self/fd/{}", point.as_raw_fd());
-            sys::attach_mount(&detached(&bind.source, bind.read_only)?, Path::new(&point))
-        };
-        attach().map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", bind.target)))?;
-    }
-    detached(rootfs, read_only)
-}
+/// Blocks until a helper has opened the files.
+fn open(
+    inner: &Inner,
+    pod: &Pod,
+    root: Root,
+    working_dir: PathBuf,
+    user: (u32, u32),
+) -> Result<FileSystem, FileSystemError> {
+    let spec = pod.spec();
+    let job = CopyFiles { pod: format!("{}/{}", spec.namespace, spec.name), root, working_dir, user };
 
-fn mount_point(root: &OwnedFd, target: &Path, is_directory: bool) -> io::Result<OwnedFd> {
-    match (target.parent(), target.file_name()) {
-        (Some(parent), Some(name)) if !is_directory => {
-            // It usually exists. Otherwise, a failure shows when it is opened.
-            let _ = mknodat(make_dirs_in_root(root, parent)?, name, SFlag::S_IFREG, Mode::S_IRUSR, 0);
-            open_in_root(root, target, OFlag::O_PATH)
-        }
-        _ => make_dirs_in_root(root, target),
-    }
-}
-
-/// A private copy of the mounts at a path, in which no device can be opened.
-fn detached(path: &Path, read_only: bool) -> io::Result<OwnedFd> {
-    let tree = sys::clone_mount(path, true)?;
-    sys::set_mount_attributes(&tree, true, libc::MOUNT_ATTR_NODEV, MsFlags::MS_PRIVATE)?;
-    if read_only {
-        sys::set_mount_attributes(&tree, false, libc::MOUNT_ATTR_RDONLY, MsFlags::empty())?;
-    }
-    Ok(tree)
-}
-
-impl FileSystem {
-    pub fn interrupt(&self) -> Interrupt {
-        self.interrupt.clone()
-    }
-
-    /// The user and group IDs of the container's process.
-    pub fn user(&self) -> (u32, u32) {
-        self.user
-    }
-
-    /// A relative path starts at the working directory, unless its first component exists only in the root.
-    fn absolute(&self, path: &str) -> PathBuf {
-        let has_first = |directory: &Path| {
-            let first = Path::new(path).iter().next().unwrap_or_default();
-            open_in_root(&self.root, &directory.join(first), OFlag::O_PATH | OFlag::O_NOFOLLOW).is_ok()
-        };
-        let root = Path::new("/");
-        if !has_first(&self.working_dir) && has_first(root) { root } else { &self.working_dir }.join(path)
-    }
-
-    /// A symlink at the end of the path is followed only before `/` or `/.`, which require a directory.
-    fn open(&self, path: &str) -> io::Result<OwnedFd> {
-        let last =
-            if path.ends_with('/') || path.ends_with("/.") { OFlag::O_DIRECTORY } else { OFlag::O_NOFOLLOW };
-        open_in_root(&self.root, &self.absolute(path), OFlag::O_PATH | last)
-    }
-
-    /// A file's metadata and, for a symlink, its final target, which need not exist.
-    pub fn stat(&self, path: &str) -> io::Result<(fs::Metadata, Option<PathBuf>)> {
-        let stat = File::from(self.open(path)?).metadata()?;
-        if !stat.is_symlink() {
-            return Ok((stat, None));
-        }
-        let mut path = self.absolute(path);
-        for _ in 0..LINKS_MAX {
-            let link = open_in_root(&self.root, &path, OFlag::O_PATH | OFlag::O_NOFOLLOW);
-            let Ok(target) = link.and_then(|link| Ok(readlinkat(link, "")?)) else { break };
-            path.pop();
-            path.push(target);
-        }
-        Ok((stat, Some(path)))
-    }
-
-    /// Writes a file or directory as a tar archive, under `name`.
-    pub fn export(&self, path: &str, name: &str, to: impl Write) -> io::Result<()> {
-        images::export(self.open(path)?, Path::new(name), to)
-    }
-
-    /// Extracts a tar archive into an existing directory. `owner` replaces the owners in the archive.
-    pub fn extract(
-        &self,
-        directory: &str,
-        archive: impl BufRead,
-        owner: Option<(u32, u32)>,
-        allows_tmpfs: bool,
-    ) -> io::Result<()> {
-        let (root, directory) = (&self.root, &self.absolute(directory));
-        open_in_root(root, directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-        let extracted =
-            images::extract(archive, &Confinement::Container { root, directory, allows_tmpfs }, owner);
-        extracted.map_err(|error| match error.kind() {
-            ErrorKind::ReadOnlyFilesystem => io::Error::new(
-                error.kind(),
-                format!("{error}: the container's root or this mount is read-only"),
-            ),
-            _ => error,
-        })
-    }
+    let opened = tokio::runtime::Handle::current().block_on(async {
+        let (mut helper, stream) = Helper::start(&executable::path(&inner.executable), &job).await?;
+        let is_open: bool = helper.receive().await?;
+        let interrupt = Interrupt(pod.copies.0.subscribe());
+        Ok(is_open.then_some(FileSystem { helper, stream: Some(stream), interrupt }))
+    });
+    opened.map_err(at("open the container's files"))?.ok_or(FileSystemError::NotRunning)
 }

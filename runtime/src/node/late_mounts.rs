@@ -1,5 +1,5 @@
 //! Attaches [`LateMounts`] in the mount namespace of a container that is created but not started. It creates no
-//! mount points, so a mounted host directory is never changed. All calls block.
+//! mount points, so a mounted host directory is never changed.
 
 use std::fs::File;
 use std::io;
@@ -8,9 +8,12 @@ use std::path::Path;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
+use serde::{Deserialize, Serialize};
 
-use super::{PrepareError, mounts};
+use super::{Inner, PrepareError, VolumeError, mounts};
 use crate::bundle::{LateBind, LateMounts, Origin};
+use crate::helper::Job;
+use crate::ids::PodUid;
 use crate::spec::Propagation;
 use crate::sys;
 use crate::thread::on_own_thread;
@@ -24,10 +27,41 @@ const KEPT_IN_DEV: [(&str, &str); 4] = [
 ];
 
 /// `pid` is the container's main process.
-pub(super) fn attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
+pub(super) async fn attach(
+    inner: &Inner,
+    uid: &PodUid,
+    late: LateMounts,
+    pid: i32,
+) -> Result<(), PrepareError> {
     if late.binds.is_empty() && late.private.is_empty() {
         return Ok(());
     }
+
+    let job = Attach { pod: uid.clone(), late, pid };
+    Ok(inner.run_job(&job).await.map_err(VolumeError::Helper)?)
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Attach {
+    pod: PodUid,
+    late: LateMounts,
+    pid: i32,
+}
+
+impl Job for Attach {
+    const NAME: &'static str = "attach-mounts";
+    type Output = ();
+
+    fn subject(&self) -> String {
+        format!("a volume of pod {}", self.pod)
+    }
+
+    fn run(self) -> io::Result<()> {
+        enter_and_attach(&self.late, self.pid).map_err(io::Error::other)
+    }
+}
+
+fn enter_and_attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
     let trees = late.binds.iter().map(|late| clone_source(late).map_err(at(&late.bind.target)));
     let trees: Vec<OwnedFd> = trees.collect::<Result<_, _>>()?;
     let entered = on_own_thread(|| {

@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use images::files;
+use images::{durable, files};
 
 use super::client::ShimError;
 use super::container::run_code;
@@ -147,13 +147,13 @@ fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareE
     let failed = |source| PrepareError::Io { action: "record the container", source };
     let pod_spec = pod.spec();
     files::private_dir(&pod.paths.data).map_err(failed)?;
-    files::write_json(&pod.paths.spec(), &pod_spec).map_err(failed)?;
+    durable::write_json(&pod.paths.spec(), &pod_spec).map_err(failed)?;
     // An earlier agent may have been interrupted here.
     prepare::discard(inner, &pod_spec, &spec.name, true)?;
     prepare::prepare(inner, &pod_spec, spec, None)?;
     let exit =
         Exit { reason: ExitReason::NotStarted, ..Exit::of_process(0, None, false, None, clock::wall()) };
-    files::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit).map_err(failed)?;
+    durable::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit).map_err(failed)?;
     pod.put(ContainerState {
         name: spec.name.clone(),
         attempt: spec.attempt,

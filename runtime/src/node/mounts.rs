@@ -107,8 +107,12 @@ pub fn mount_points_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Removes all mounts below a directory that is about to be deleted. It may delete their mount points too.
 pub(super) fn unmount_below(directory: &Path) -> io::Result<()> {
-    let points = mount_points_below(directory)?;
-    let mut rest = points.as_slice();
+    unmount_all(&mount_points_below(directory)?)
+}
+
+/// The same for the result of [`mount_points_below`].
+pub(super) fn unmount_all(points: &[PathBuf]) -> io::Result<()> {
+    let mut rest = points;
     while let Some(outermost) = rest.first() {
         let count = rest.iter().take_while(|point| point.starts_with(outermost)).count();
         if count == 1 {

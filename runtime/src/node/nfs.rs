@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use images::files;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, poll};
 
+use super::volumes::jobs::Fill;
 use super::{Inner, Runtime, VolumeError, blocking, executable, mounts};
 use crate::ids::{ContainerName, PodUid, VolumeName};
 use crate::nfs::Job;
@@ -50,10 +51,9 @@ pub(super) fn mount(
     run(inner, &Job::Mount { export: export.clone(), point, sub_path }).map(|()| source).map_err(failed)
 }
 
-/// Copies the files at `target` in a container's root into a volume, if that is empty.
-pub(super) fn fill(inner: &Inner, root: &Path, target: &str, point: &Path) -> io::Result<()> {
-    let job = Job::Fill { root: root.into(), target: target.into(), point: point.into() };
-    run(inner, &job).map_err(io::Error::other)
+/// Copies the image's files into a volume, if that is empty.
+pub(super) fn fill(inner: &Inner, fill: Fill) -> io::Result<()> {
+    run(inner, &Job::Fill(fill)).map_err(io::Error::other)
 }
 
 /// Fails unless the servers of all of a pod's mounts respond.

@@ -1,6 +1,7 @@
 //! Prepares a container's files and mounts before the OCI runtime is called. The attempt is recorded before
 //! anything that needs cleanup is created. All calls block.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,6 +11,7 @@ use libcontainer::oci_spec::runtime::LinuxNamespaceType;
 use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 
+use super::volumes::jobs::Fill;
 use super::volumes::{self, VolumeError};
 use super::{Inner, devices, mounts, namespaces, nfs};
 use crate::apparmor::{self, AppArmorError};
@@ -19,8 +21,8 @@ use crate::ids::ContainerName;
 use crate::paths::{ContainerPaths, PodPaths};
 use crate::spec::{ContainerSpec, PodSpec};
 use images::Digest;
-use images::files;
 use images::{ImageConfig, UnpackError, make_dirs_in_root, real_directory};
+use images::{durable, files};
 
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
@@ -85,7 +87,9 @@ pub(super) fn prepare(
     let pod_paths = inner.paths.pod(&pod.uid);
     let paths = pod_paths.container(&spec.name, spec.attempt);
     let (layers, image) = inner.images.unpacked(&spec.image)?;
-    let is_new = !paths.kept().is_dir();
+    if !paths.kept().is_dir() && !spec.filled.is_empty() {
+        mark_unfilled(&paths).map_err(at("record the container"))?;
+    }
     make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let (image_name, attempt) = (spec.image_name.clone(), spec.attempt);
@@ -95,7 +99,7 @@ pub(super) fn prepare(
     let (added_groups, keeps_files) = (spec.security.added_groups.clone(), spec.keeps_files);
     let record =
         Record { attempt, image: spec.image, image_name, stop_signal, mounts, added_groups, keeps_files };
-    files::write_json(&paths.record(), &record).map_err(at("record the container"))?;
+    durable::write_json(&paths.record(), &record).map_err(at("record the container"))?;
     let (logs, (size, count)) = (pod_paths.logs(&spec.name), inner.log_limits(spec));
     let budget = spec.keeps_files.then(|| size.saturating_mul(count.into()));
     crate::logs::prune(&logs, attempt, budget).map_err(at("remove the container's old logs"))?;
@@ -105,15 +109,17 @@ pub(super) fn prepare(
         files::replace(&paths.message(), b"", 0o666).map_err(at("create the termination message file"))?;
         binds.push(BindMount::implicit(paths.message(), target));
     }
-    binds.extend(volumes::resolve(inner, &pod.uid, &paths, spec)?);
-    if is_new {
-        fill_volumes(inner, (&root, &paths.rootfs()), spec, &binds)?;
+    let resolved = volumes::resolve(inner, &pod.uid, &paths, spec)?;
+    binds.extend(resolved.binds);
+    if paths.unfilled().exists() {
+        fill_volumes(inner, pod, &paths, spec, &binds)
+            .map_err(at("copy the image's files into a new volume"))?;
     }
     let granted = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
     binds.extend(granted.iter().filter_map(device_bind));
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
-    check_kinds(&root, &binds)?;
+    check_kinds(&root, &binds, &resolved.directories)?;
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
     let joined = namespaces::joined_process(inner, pod).map_err(at("join the PID namespace"))?;
     let processes = match joined.or(beside) {
@@ -144,31 +150,49 @@ pub(super) fn prepare(
     Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted })
 }
 
+/// Without the marker, the attempt after an interrupted one would take the container for an old one.
+fn mark_unfilled(paths: &ContainerPaths) -> io::Result<()> {
+    files::private_dir(&paths.data)?;
+    files::replace(&paths.unfilled(), b"", 0o600)?;
+    durable::sync_parent(&paths.unfilled())
+}
+
 fn fill_volumes(
     inner: &Inner,
-    (root, rootfs): (&OwnedFd, &Path),
+    pod: &PodSpec,
+    paths: &ContainerPaths,
     spec: &ContainerSpec,
     binds: &[BindMount],
-) -> Result<(), PrepareError> {
-    let mut filled = binds.iter().filter(|bind| spec.filled.contains(&bind.target));
-    filled
-        .try_for_each(|bind| match spec.nfs_at(&bind.target) {
-            Some(export) if export.has("ro") => Ok(()),
-            Some(_) => nfs::fill(inner, rootfs, &bind.target, &bind.source),
-            None => images::fill_volume(root, Path::new(&bind.target), &bind.source),
-        })
-        .map_err(at("copy the image's files into a new volume"))
+) -> io::Result<()> {
+    for bind in binds.iter().filter(|bind| spec.filled.contains(&bind.target)) {
+        let fill = Fill {
+            pod: pod.uid.clone(),
+            rootfs: paths.rootfs(),
+            target: bind.target.clone().into(),
+            volume: bind.source.clone(),
+        };
+        match spec.nfs_at(&bind.target) {
+            Some(export) if export.has("ro") => {}
+            Some(_) => nfs::fill(inner, fill)?,
+            None => inner.run_job_blocking(&fill)?,
+        }
+    }
+    files::remove_file(&paths.unfilled())
 }
 
 /// Explains why a directory cannot be mounted on a file of the image, or the reverse. The OCI runtime does not.
-fn check_kinds(root: &OwnedFd, binds: &[BindMount]) -> Result<(), PrepareError> {
+fn check_kinds(
+    root: &OwnedFd,
+    binds: &[BindMount],
+    directories: &BTreeSet<PathBuf>,
+) -> Result<(), PrepareError> {
     for (index, bind) in binds.iter().enumerate().filter(|(_, bind)| bind.origin == Origin::HostPath) {
         let is_covered =
             binds[..index].iter().any(|outer| Path::new(&bind.target).starts_with(&outer.target));
         let target = images::open_in_root(root, Path::new(&bind.target), OFlag::O_PATH);
         if let Ok(target) = target.and_then(|target| fs::File::from(target).metadata())
             && !is_covered
-            && target.is_dir() != bind.source.is_dir()
+            && target.is_dir() != directories.contains(&bind.source)
         {
             let (kind, other) = if target.is_dir() { ("file", "directory") } else { ("directory", "file") };
             return Err(PrepareError::OtherKind {
@@ -206,6 +230,8 @@ fn set_aside(container: &ContainerPaths) -> io::Result<()> {
     if written.is_dir() {
         files::remove_tree(&container.kept())?;
         fs::rename(written, container.kept())?;
+        // The directory that it was in is removed next.
+        durable::sync_parent(&container.kept())?;
     }
     Ok(())
 }
@@ -281,7 +307,7 @@ pub(super) fn discard(
     let paths = inner.paths.pod(&pod.uid).container(name, 0);
     inner.cgroups.kill_container(&pod.uid, name)?;
     inner.cgroups.remove_container(&pod.uid, name)?;
-    mounts::unmount_below(&paths.data).map_err(at("unmount the container's root"))?;
+    volumes::unmount_below(inner, &paths.data).map_err(at("unmount the container's root"))?;
     files::remove_tree(&paths.bundle).map_err(at("remove the bundle"))?;
     if keeps_files {
         set_aside(&paths).map_err(at("keep the container's files"))?;

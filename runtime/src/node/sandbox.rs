@@ -13,12 +13,12 @@ use std::time::Duration;
 use super::adopt;
 use super::client::ShimError;
 use super::pod::Pod;
-use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs};
+use super::{Inner, OciRuntime, Runtime, blocking, deleted, executable, mounts, namespaces, nfs, volumes};
 use crate::cgroup::CgroupError;
 use crate::ids::PodUid;
 use crate::shim::protocol::Call;
 use crate::spec::PodSpec;
-use images::files;
+use images::{durable, files};
 
 /// With `QUIT_PAUSE`, how long a shim may take to accept `Quit` once its containers are killed.
 const QUIT_ROUNDS: u32 = 100;
@@ -120,7 +120,7 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     for directory in [&paths.data, &paths.run, &paths.oci_root(), &paths.shm()] {
         files::private_dir(directory)?;
     }
-    files::write_json(&paths.spec(), spec)?;
+    durable::write_json(&paths.spec(), spec)?;
     files::remove_file(&paths.released())?;
     files::open_dir(&paths.data.join("etc"))?;
     let machines = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
@@ -213,7 +213,7 @@ pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     nfs::unmount_all(inner, uid).map_err(at(uid, "unmount its NFS volumes"))?;
     namespaces::unpin(&inner.paths, uid).map_err(at(uid, "release its namespaces"))?;
     for directory in [&paths.data, &paths.run] {
-        mounts::unmount_below(directory).map_err(at(uid, "unmount"))?;
+        volumes::unmount_below(inner, directory).map_err(at(uid, "unmount"))?;
     }
     Ok(())
 }

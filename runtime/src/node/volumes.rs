@@ -2,22 +2,22 @@
 //! volume and pinned by a bind mount, so a container cannot swap it for a symlink (CVE-2017-1002101,
 //! CVE-2021-30465).
 
+pub(crate) mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::OFlag;
-
 use super::{Inner, Runtime, blocking, mounts, nfs, volume_files};
 use crate::bundle::{BindMount, Origin};
 use crate::ids::{ContainerName, PodUid, VolumeName};
-use crate::paths::ContainerPaths;
-use crate::spec::{ContainerSpec, HostPathKind, Mount, MountSource, Propagation, TmpfsOptions, VolumeFile};
+use crate::paths::{ContainerPaths, SUB_PATHS};
+use crate::spec::{ContainerSpec, Mount, MountSource, Propagation, TmpfsOptions, VolumeFile};
 use crate::state::{ContainerStorage, StorageUsage};
 use images::files;
-use images::{make_dirs_in_root, open_in_root};
+use jobs::{MeasureUsage, PrepareMount, PreparedMount, Unmount, disk_usage};
 
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
@@ -35,48 +35,54 @@ pub enum VolumeError {
     Nfs { export: String, message: String },
     #[error("volume for {target}: {source}")]
     Io { target: String, source: io::Error },
+    /// A stall, or the message of one of the other variants.
+    #[error(transparent)]
+    Helper(io::Error),
 }
 
 impl Runtime {
     /// The disk usage of one of the pod's emptyDir volumes, or 0 if it does not exist.
     pub async fn volume_bytes(&self, uid: &PodUid, name: &VolumeName) -> u64 {
-        let path = self.inner.paths.pod(uid).volume(name);
-        blocking(move || disk_usage(&path)).await
+        self.measure(uid, std::slice::from_ref(name)).await
+    }
+
+    async fn measure(&self, uid: &PodUid, volumes: &[VolumeName]) -> u64 {
+        if volumes.is_empty() {
+            return 0;
+        }
+
+        let paths = self.inner.paths.pod(uid);
+        let directories = volumes.iter().map(|name| paths.volume(name)).collect();
+        let measured = self.inner.run_job(&MeasureUsage { pod: uid.clone(), directories }).await;
+        measured.unwrap_or_else(|error| {
+            tracing::warn!(%uid, %error, "cannot measure a pod's volumes");
+            0
+        })
     }
 
     /// Measures the pod's writable layers, its logs and the given volumes.
     pub async fn storage_usage(&self, uid: &PodUid, volumes: Vec<VolumeName>) -> StorageUsage {
         let Some(state) = self.pod(uid).await else { return StorageUsage::default() };
         let paths = self.inner.paths.pod(uid);
+        let volumes = self.measure(uid, &volumes).await;
         blocking(move || {
             let containers = state.containers.into_iter().map(|container| ContainerStorage {
                 layer: disk_usage(&paths.container(&container.name, container.attempt).upper()),
                 logs: disk_usage(&paths.logs(&container.name)),
                 name: container.name,
             });
-            let volumes = volumes.iter().map(|name| disk_usage(&paths.volume(name))).sum();
             StorageUsage { containers: containers.collect(), volumes }
         })
         .await
     }
 }
 
-/// Counts hard-linked files once, skips other file systems, and ignores files that disappear meanwhile.
-fn disk_usage(root: &Path) -> u64 {
-    let Ok(device) = fs::symlink_metadata(root).map(|root| root.dev()) else { return 0 };
-    let (mut bytes, mut left, mut seen) = (0, vec![root.to_owned()], BTreeSet::new());
-    while let Some(directory) = left.pop() {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let Some(file) = entry.metadata().ok().filter(|file| file.dev() == device) else { continue };
-            if file.is_dir() {
-                left.push(entry.path());
-            } else if file.nlink() > 1 && !seen.insert(file.ino()) {
-                continue;
-            }
-            bytes += file.blocks() * 512;
-        }
-    }
-    bytes
+/// A container's mounts, with sources that exist.
+#[derive(Default)]
+pub(super) struct Resolved {
+    pub binds: Vec<BindMount>,
+    /// The sources that are known to be directories, which includes every such host path.
+    pub directories: BTreeSet<PathBuf>,
 }
 
 pub(super) fn resolve(
@@ -84,43 +90,63 @@ pub(super) fn resolve(
     uid: &PodUid,
     container: &ContainerPaths,
     spec: &ContainerSpec,
-) -> Result<Vec<BindMount>, VolumeError> {
-    let mut binds = Vec::new();
-    for (index, wish) in spec.mounts.iter().enumerate() {
-        let mut source = source(inner, uid, container, spec, index)?;
-        if let (Some(options), MountSource::EmptyDir { .. }) = (spec.tmpfs.get(&wish.target), &wish.source) {
-            set_access(&source, options)
-                .map_err(|source| VolumeError::Io { target: wish.target.clone(), source })?;
-        }
-        if wish.propagation == Propagation::Bidirectional {
-            check_shared(&source, &wish.target)?;
-        }
-        if let Some(sub_path) = sub_path(wish).filter(|_| !matches!(wish.source, MountSource::Nfs { .. })) {
-            let pin = container.attempt.join("subpaths").join(index.to_string());
-            let failed = |error| VolumeError::SubPath {
-                path: sub_path.to_owned(),
-                target: wish.target.clone(),
-                source: error,
-            };
-            pin_sub_path(&source, Path::new(sub_path), &pin).map_err(failed)?;
-            source = pin;
-        }
-        let origin = match wish.source {
-            MountSource::HostPath { .. } => Origin::HostPath,
-            _ => Origin::Volume,
+) -> Result<Resolved, VolumeError> {
+    let mut resolved = Resolved::default();
+
+    for (index, mount) in spec.mounts.iter().enumerate() {
+        let mut job = PrepareMount {
+            source: source(inner, uid, container, spec, index)?,
+            target: mount.target.clone(),
+            host_path_kind: None,
+            must_be_shared: mount.propagation == Propagation::Bidirectional,
+            sub_path: sub_path(mount).map(String::from),
+            pin: container.attempt.join(SUB_PATHS).join(index.to_string()),
         };
-        let Mount { read_only, propagation, .. } = *wish;
-        binds.push(BindMount { source, target: wish.target.clone(), read_only, propagation, origin });
+        match mount.source {
+            MountSource::HostPath { kind, .. } => job.host_path_kind = Some(kind),
+            MountSource::Nfs { .. } => job.sub_path = None,
+            MountSource::EmptyDir { .. } | MountSource::Files { .. } => {}
+        }
+
+        let origin = if job.host_path_kind.is_some() { Origin::HostPath } else { Origin::Volume };
+        let PreparedMount { source, is_directory } = if job.has_work() {
+            inner.run_job_blocking(&job).map_err(VolumeError::Helper)?
+        } else {
+            PreparedMount { source: job.source, is_directory: false }
+        };
+        if is_directory {
+            resolved.directories.insert(source.clone());
+        }
+
+        let Mount { read_only, propagation, .. } = *mount;
+        resolved.binds.push(BindMount { source, target: job.target, read_only, propagation, origin });
     }
-    Ok(binds)
+    Ok(resolved)
 }
 
-fn check_shared(source: &Path, target: &str) -> Result<(), VolumeError> {
-    match mounts::containing(source) {
-        Ok(mount) if mount.is_shared => Ok(()),
-        Ok(mount) => Err(VolumeError::NotShared { target: target.to_owned(), point: mount.point }),
-        Err(source) => Err(VolumeError::Io { target: target.to_owned(), source }),
+/// Removes all mounts below the directory of a pod or container. Those of subPaths belong to volumes.
+pub(super) fn unmount_below(inner: &Inner, directory: &Path) -> io::Result<()> {
+    let points = mounts::mount_points_below(directory)?;
+    let (pins, others) = split_pins(points);
+
+    for directory in pins {
+        inner.run_job_blocking(&Unmount(directory))?;
     }
+    mounts::unmount_all(&others)
+}
+
+/// Splits sorted mount points into the directories of pinned subPaths, and the points outside those.
+fn split_pins(mut points: Vec<PathBuf>) -> (BTreeSet<PathBuf>, Vec<PathBuf>) {
+    // A directory of that name inside another mount belongs to a container.
+    let mut outermost = points.clone();
+    outermost.dedup_by(|inner, outer| inner.starts_with(outer));
+
+    let parents = outermost.iter().filter_map(|point| point.parent());
+    let pins: BTreeSet<PathBuf> =
+        parents.filter(|parent| parent.ends_with(SUB_PATHS)).map(PathBuf::from).collect();
+
+    points.retain(|point| !pins.iter().any(|directory| point.starts_with(directory)));
+    (pins, points)
 }
 
 fn sub_path(wish: &Mount) -> Option<&str> {
@@ -138,13 +164,16 @@ fn source(
     let (wish, group) = (&spec.mounts[index], spec.volume_group);
     let io = |source| VolumeError::Io { target: wish.target.clone(), source };
     match &wish.source {
-        MountSource::HostPath { path, kind } => host_path(path, *kind),
+        MountSource::HostPath { path, .. } => Ok(path.clone()),
         MountSource::Nfs { name, export } => {
             nfs::mount(inner, uid, (name, export), (&spec.name, index), sub_path(wish))
         }
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
             empty_dir(&path, *memory, *size_bytes, group).map_err(io)?;
+            if let Some(options) = spec.tmpfs.get(&wish.target) {
+                set_access(&path, options).map_err(io)?;
+            }
             Ok(path)
         }
         MountSource::Files { name, files, memory } => {
@@ -192,50 +221,26 @@ impl Runtime {
     }
 }
 
-fn host_path(path: &Path, kind: HostPathKind) -> Result<PathBuf, VolumeError> {
-    let error = |what| Err(VolumeError::HostPath { path: path.to_owned(), what });
-    if !path.is_absolute() {
-        return error("it must be absolute");
-    }
-    let found = fs::metadata(path).ok();
-    let made = match (kind, &found) {
-        (HostPathKind::DirectoryOrCreate | HostPathKind::Any, None) => files::open_dir(path).is_ok(),
-        (HostPathKind::FileOrCreate, None) => fs::File::create_new(path).is_ok(),
-        (_, None) => return error("it does not exist on this node"),
-        _ => true,
-    };
-    if !made {
-        return error("it cannot be created on this node");
-    }
-    let is_directory = found.as_ref().map(fs::Metadata::is_dir);
-    match kind {
-        HostPathKind::Directory | HostPathKind::DirectoryOrCreate if is_directory == Some(false) => {
-            error("it is not a directory")
-        }
-        HostPathKind::File | HostPathKind::FileOrCreate | HostPathKind::Special
-            if is_directory == Some(true) =>
-        {
-            error("it is a directory, not a file")
-        }
-        _ => Ok(path.to_owned()),
-    }
-}
-
 fn empty_dir(path: &Path, memory: bool, size_bytes: Option<u64>, group: Option<u32>) -> io::Result<()> {
-    let is_new = !path.is_dir();
-    if is_new {
-        files::private_dir(path)?;
-    }
-    let mounts_memory = memory && !is_mount_point(path)?;
-    if mounts_memory {
-        let size = size_bytes.map(|bytes| format!("size={bytes}")).unwrap_or_default();
-        mounts::tmpfs(path, &size)?;
-    }
-    if is_new || mounts_memory {
+    let open_to_all = |directory: &Path| {
         // The setgid bit makes new files inherit the group.
         let mode = if group.is_some() { 0o2777 } else { 0o777 };
-        chown(path, None, group)?;
-        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        chown(directory, None, group)?;
+        fs::set_permissions(directory, Permissions::from_mode(mode))
+    };
+
+    // After a crash, the directory is either missing or has its mode.
+    if !path.is_dir() {
+        let new = path.with_file_name(".new");
+        files::private_dir(&new)?;
+        open_to_all(&new)?;
+        fs::rename(new, path)?;
+    }
+
+    if memory && !is_mount_point(path)? {
+        let size = size_bytes.map(|bytes| format!("size={bytes}")).unwrap_or_default();
+        mounts::tmpfs(path, &size)?;
+        open_to_all(path)?;
     }
     Ok(())
 }
@@ -249,41 +254,4 @@ pub(super) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let parent = path.parent().map(fs::metadata).transpose()?;
     let here = fs::metadata(path)?;
     Ok(parent.is_some_and(|parent| parent.dev() != here.dev()))
-}
-
-pub(crate) fn pin_sub_path(volume: &Path, sub_path: &Path, pin: &Path) -> io::Result<()> {
-    if sub_path.components().any(|part| !matches!(part, std::path::Component::Normal(_))) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "must be relative and without '..'"));
-    }
-    let volume = mounts::handle(volume)?;
-    let opened = match open_in_root(&volume, sub_path, OFlag::O_PATH) {
-        // A missing subPath is created with the volume's group and mode.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let made = make_dirs_in_root(&volume, sub_path)?;
-            let whole = fs::metadata(format!("/proc/self/fd/{}", raw(&volume)))?;
-            let made = format!("/proc/self/fd/{}", raw(&made));
-            match chown(&made, None, Some(whole.gid())) {
-                // An NFS server may map root to another user.
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-                changed => changed?,
-            }
-            fs::set_permissions(&made, whole.permissions())?;
-            open_in_root(&volume, sub_path, OFlag::O_PATH)?
-        }
-        opened => opened?,
-    };
-    let is_directory = fs::metadata(format!("/proc/self/fd/{}", raw(&opened)))?.is_dir();
-    // A file copy resolves an attempt's mounts again, so the pin may already be mounted.
-    mounts::unmount(pin)?;
-    if is_directory {
-        files::private_dir(pin)?;
-    } else {
-        files::private_dir(pin.parent().unwrap_or(pin))?;
-        fs::File::create(pin)?;
-    }
-    mounts::bind(&opened, pin)
-}
-
-fn raw(fd: &impl std::os::fd::AsRawFd) -> std::os::fd::RawFd {
-    fd.as_raw_fd()
 }

@@ -19,7 +19,7 @@ use crate::clock::{self, Timestamp};
 use crate::logs;
 use crate::paths::MESSAGE;
 use crate::state::{Exit, Started};
-use images::files;
+use images::durable;
 
 /// The size limit for a container's termination message, as in Kubernetes.
 const MESSAGE_MAX: u64 = 4 << 10;
@@ -156,7 +156,7 @@ impl Container {
             exit.message = logs::last_words(&self.create.log).unwrap_or_default();
         }
         // If the write fails, the shim still has the exit status in memory.
-        let _ = files::write_json(&self.create.exit_file, &exit);
+        let _ = durable::write_json(&self.create.exit_file, &exit);
         self.exit = Some(exit.clone());
         exit
     }

@@ -1,6 +1,5 @@
 //! The part of a move on the node that has the volumes: serves their files, and stops the pods that use them.
 
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -13,20 +12,20 @@ use control::moves::{self, STOP_MARGIN_MS, STOPPED_PATIENCE_MS};
 use quinn::{RecvStream, SendStream};
 use raft_store::{NodeId, View};
 use runtime::state::ContainerStatus;
-use tokio::sync::watch;
 
+use super::jobs::{SendVolume, unreadable};
 use super::record::object;
 use super::{Mover, replacements, stream, tree};
 use crate::clock;
-use crate::node::disks;
+use crate::mesh::wire;
+use crate::node::volumes;
+use crate::node::volumes::jobs::Prepare;
 use crate::node::worker::{claims, plan};
 use crate::objects::Target;
 use crate::objects::delete::DeleteOptions;
 
 /// The interval between checks whether the pods have stopped.
 const POLL: Duration = Duration::from_millis(25);
-/// With less free space, the journal of the copy is kept in memory.
-const MIN_SCRATCH_BYTES: u64 = 256 << 20;
 
 /// Answers `Request::CopyVolume`.
 pub async fn serve(
@@ -34,25 +33,45 @@ pub async fn serve(
     from: NodeId,
     id: &str,
     volume: &str,
-    send: SendStream,
+    mut send: SendStream,
     receive: RecvStream,
 ) {
-    let config = &mover.cluster.config;
     // The target tries again if the stream just ends.
     let Some(view) = mover.cluster.store.linearizable().await else { return };
     let located = locate(mover, &view, from, id, volume);
-    let (data, run) = (config.data.clone(), config.run.clone());
-    let (_running, stop) = watch::channel(());
-    let channel = stream::channel(send, receive, stop);
-    let served = clock::blocking(move || {
-        let scratch = if disks::reserve_and_free(&data).1 >= MIN_SCRATCH_BYTES { data } else { run };
-        let root = located.and_then(|(path, is_new)| {
-            open(Path::new(&path), is_new)
-                .map_err(|error| format!("cannot read {path} on the source: {error}"))
-        });
-        tree::serve(channel, root, &scratch, tree::SETTLE);
-    });
-    let _ = served.await;
+    drop(view);
+
+    let served = match located {
+        Ok((path, is_new)) => {
+            let served = serve_directory(mover, Path::new(&path), is_new, &mut send, receive).await;
+            served.map_err(|error| unreadable(Path::new(&path), &error))
+        }
+        Err(refusal) => Err(refusal),
+    };
+
+    if let Err(why) = served {
+        let mut frame = Vec::new();
+        wire::put_frame(&tree::Message::Failed(why), &mut frame);
+        let _ = send.write_all(&frame).await;
+    }
+}
+
+async fn serve_directory(
+    mover: &Mover,
+    path: &Path,
+    is_new: bool,
+    send: &mut SendStream,
+    receive: RecvStream,
+) -> io::Result<()> {
+    let prepare = |is_new| volumes::run_job(Prepare { path: path.into(), is_new, group: None });
+    match prepare(false).await {
+        Err(error) if is_new && error.kind() == io::ErrorKind::NotFound => prepare(true).await?,
+        found => found?,
+    }
+
+    let config = &mover.cluster.config;
+    let job = SendVolume { path: path.into(), data: config.data.clone(), run: config.run.clone() };
+    stream::serve(job, send, receive).await
 }
 
 /// The directory that a node may copy, and whether no pod has used it yet.
@@ -71,11 +90,6 @@ fn locate(
     let moved = record.ok_or(refused)?.volumes.into_iter().find(|moved| moved.volume == volume);
     let stored = object(view, PersistentVolume::KIND, "", volume).ok_or(refused)?;
     Ok((moved.ok_or(refused)?.from_path, !stored.finalizers().contains(&DIRECTORY_FINALIZER)))
-}
-
-fn open(path: &Path, is_new: bool) -> io::Result<File> {
-    claims::create_directory(path, is_new && !path.exists(), None)?;
-    File::open(path)
 }
 
 /// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,

@@ -1,26 +1,26 @@
 //! The part of a move on the node that gets the volumes: fills the new directories, and commits the switch.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::skein_v1::{MovePhase, MoveProgress, MovedVolume, VolumeMove};
 use api::typed::Pod;
 use control::moves;
-use tokio::sync::watch;
+use runtime::helper::Job;
 use tracing::{info, warn};
 
-use super::tree::{Channel, CopyError, Progress, Receiver};
-use super::{Filling, Mover, record, source, stream};
+use super::jobs::{Command, Survey};
+use super::stream::{Download, on_target};
+use super::tree::{CopyError, Progress};
+use super::{Filling, Mover, record, source};
 use crate::clock;
 use crate::mesh::Class;
 use crate::mesh::wire::Request;
-use crate::node::worker::claims;
-use crate::node::{disks, images};
+use crate::node::volumes::jobs::{Prepare, Remove, SyncFileSystem};
+use crate::node::{images, volumes};
 
 /// After a pass that took less, the pods are stopped.
 const SHORT_PASS_MS: u64 = 1_000;
@@ -35,37 +35,16 @@ const BLOCKED: Duration = Duration::from_secs(2);
 /// What the target keeps from one phase to the next.
 #[derive(Default)]
 pub struct Target {
-    /// One for each volume, or none. A thread that writes to the new directories holds the lock.
-    receivers: Arc<tokio::sync::Mutex<Vec<Receiver>>>,
-    stop: watch::Sender<()>,
-    progress: Arc<Progress>,
+    /// Between passes, one for each volume, or none. A pass takes them, so that its failure or cancellation ends them.
+    downloads: Mutex<Vec<Download>>,
+    progress: Progress,
     passes: AtomicU32,
     waiting: Mutex<String>,
-}
-
-/// Interrupts the streams when dropped, unless the thread has ended.
-struct Interrupt<'a>(Option<&'a watch::Sender<()>>);
-
-impl Drop for Interrupt<'_> {
-    fn drop(&mut self) {
-        self.0.inspect(|stop| stop.send_replace(()));
-    }
 }
 
 /// Whether another pass would not shorten the pods' downtime by much.
 fn has_converged(passes: u32, previous_ms: u64, last_ms: u64) -> bool {
     last_ms < SHORT_PASS_MS || passes >= MAX_LIVE_PASSES || last_ms > previous_ms / 4 * 3
-}
-
-fn located(path: &Path, error: io::Error) -> CopyError {
-    CopyError::Failed(format!("{} on the target: {error}", path.display()))
-}
-
-/// Only root can enter a new directory, until the copy gives it the source's mode.
-fn open(path: &Path) -> io::Result<File> {
-    fs::DirBuilder::new().recursive(true).mode(0o755).create(path.parent().unwrap_or(path))?;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    File::open(path)
 }
 
 impl Target {
@@ -84,9 +63,13 @@ impl Target {
         *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
     }
 
-    /// Closes the streams. Afterwards, nothing writes to the new directories.
-    pub async fn release(&self) {
-        self.receivers.lock().await.clear();
+    fn downloads(&self) -> MutexGuard<'_, Vec<Download>> {
+        self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes the streams and kills their helpers. The next job on a new directory waits until its helper has exited.
+    pub fn release(&self) {
+        self.downloads().clear();
     }
 
     /// Does the work of `Copying` or `Finishing`, and enters the next phase.
@@ -105,10 +88,10 @@ impl Target {
             (MovePhase::Copying, None) => (self.copy_live(mover, &own).await, MovePhase::Stopping),
             (MovePhase::Copying, Some(_)) => (self.fill(mover, &own).await, MovePhase::Stopping),
             (_, None) => (self.pass(mover, &own, true).await, MovePhase::Moved),
-            (_, Some(_)) => (self.each_directory(&own, sync).await, MovePhase::Moved),
+            (_, Some(_)) => (each_directory(&own, SyncFileSystem).await, MovePhase::Moved),
         };
         if result.is_err() || phase == MovePhase::Moved {
-            self.release().await;
+            self.release();
         }
         let next = match result {
             Ok(()) => VolumeMove { phase, ..own.clone() },
@@ -116,7 +99,7 @@ impl Target {
                 warn!(id = own.id, %error, "a volume move has failed");
                 // If the disk is full, the store may need this space to record the failure.
                 if own.origin.is_none() || own.phase == MovePhase::Copying {
-                    let _ = self.each_directory(&own, claims::remove).await;
+                    let _ = each_directory(&own, Remove).await;
                 }
                 moves::failed(&own, &error.to_string())
             }
@@ -124,36 +107,12 @@ impl Target {
         record::advance(&mover.cluster, &own, next).await;
     }
 
-    async fn on_thread<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut Vec<Receiver>) -> Result<T, CopyError> + Send + 'static,
-    ) -> Result<T, CopyError> {
-        let mut receivers = self.receivers.clone().lock_owned().await;
-        let mut interrupt = Interrupt(Some(&self.stop));
-        // After an error, the streams are in the middle of a pass.
-        let done = clock::blocking(move || work(&mut receivers).inspect_err(|_| receivers.clear())).await;
-        interrupt.0 = None;
-        done.map_err(io::Error::other)?
-    }
-
-    async fn each_directory(
-        &self,
-        record: &VolumeMove,
-        act: fn(&Path) -> io::Result<()>,
-    ) -> Result<(), CopyError> {
-        let paths: Vec<PathBuf> = record.volumes.iter().map(|moved| moved.to_path.clone().into()).collect();
-        self.on_thread(move |_| {
-            paths.iter().try_for_each(|path| act(path).map_err(|error| located(path, error)))
-        })
-        .await
-    }
-
     async fn fill(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
         let fill =
             mover.fill.get().ok_or_else(|| CopyError::Failed("this agent cannot restore volumes".into()))?;
-        let empty =
-            |path: &Path| claims::remove(path).and_then(|()| claims::create_directory(path, true, None));
-        self.each_directory(record, empty).await?;
+        each_directory(record, Remove).await?;
+        each_directory(record, |path| Prepare { path, is_new: true, group: None }).await?;
+
         for MovedVolume { claim, to_path, .. } in &record.volumes {
             let filling = Filling {
                 origin: record.origin.clone().unwrap_or_default(),
@@ -162,7 +121,7 @@ impl Target {
             };
             fill(filling).await.map_err(CopyError::Failed)?;
         }
-        self.each_directory(record, sync).await
+        Ok(())
     }
 
     /// Repeats passes while they get shorter, and until the pods may be stopped.
@@ -193,12 +152,7 @@ impl Target {
             for counter in [&self.progress.bytes, &self.progress.files] {
                 counter.store(0, Relaxed);
             }
-            let passed = match self.connect(mover, record).await {
-                Ok(()) => {
-                    self.on_thread(move |all| all.iter_mut().try_for_each(|one| pass(one, is_final))).await
-                }
-                Err(error) => Err(error),
-            };
+            let passed = self.try_pass(mover, record, is_final).await;
             let (bytes, now) = (self.progress.bytes.load(Relaxed), clock::millis());
             let Err(CopyError::Lost(why)) = passed else {
                 info!(
@@ -221,43 +175,62 @@ impl Target {
         }
     }
 
-    /// Opens the streams unless they are open, and checks that the volumes fit.
-    async fn connect(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
-        if !self.receivers.lock().await.is_empty() {
-            return Ok(());
+    async fn try_pass(&self, mover: &Mover, record: &VolumeMove, is_final: bool) -> Result<(), CopyError> {
+        let mut downloads = std::mem::take(&mut *self.downloads());
+        if downloads.is_empty() {
+            downloads = self.connect(mover, record).await?;
         }
+
+        for download in &mut downloads {
+            download.run::<()>(Command::Pass { is_final }, &self.progress).await?;
+        }
+        *self.downloads() = downloads;
+        Ok(())
+    }
+
+    /// Opens the streams, and checks that the volumes fit.
+    async fn connect(&self, mover: &Mover, record: &VolumeMove) -> Result<Vec<Download>, CopyError> {
         let source = mover.cluster.roster.by_name(&record.from);
         let source = source.ok_or_else(|| CopyError::Failed(format!("node {} was removed", record.from)))?;
-        let mut channels: Vec<(PathBuf, Channel)> = Vec::new();
+
+        let mut downloads = Vec::new();
         for moved in &record.volumes {
             let request = Request::CopyVolume { id: record.id.clone(), volume: moved.volume.clone() };
             let opened = mover.cluster.mesh.open(source.node_id(), Class::Bulk, &request).await;
             let (send, receive) = opened.map_err(|error| CopyError::Lost(error.to_string()))?;
-            channels
-                .push((moved.to_path.clone().into(), stream::channel(send, receive, self.stop.subscribe())));
+            downloads.push(Download::start(Path::new(&moved.to_path), send, receive).await?);
         }
-        let progress = self.progress.clone();
-        self.on_thread(move |receivers| {
-            let (mut bytes, mut files, mut needed) = (0, 0, std::collections::BTreeMap::new());
-            for (path, channel) in channels {
-                let root = open(&path).map_err(|error| located(&path, error))?;
-                let on_disk: &mut u64 = needed.entry(nix::sys::stat::fstat(&root)?.st_dev).or_default();
-                let mut receiver =
-                    Receiver::new(channel, root, disks::reserve_and_free(&path).0, progress.clone());
-                let (source, copy) = receiver.survey()?;
-                *on_disk += source.allocated_bytes.saturating_sub(copy.allocated_bytes);
-                receiver.check_space(*on_disk)?;
-                (bytes, files) = (bytes + source.bytes.saturating_sub(copy.bytes), files + source.files);
-                receivers.push(receiver);
-            }
-            progress.total_bytes.store(bytes, Relaxed);
-            progress.total_files.store(files, Relaxed);
-            Ok(())
-        })
-        .await?;
+
+        let mut total_bytes = 0;
+        let mut total_files = 0;
+        let mut needed_by_disk = BTreeMap::new();
+        for download in &mut downloads {
+            let survey: Survey = download.run(Command::Survey, &self.progress).await?;
+            total_bytes += survey.bytes;
+            total_files += survey.files;
+
+            let needed = needed_by_disk.entry(survey.device).or_insert(0);
+            *needed += survey.allocated_bytes;
+            download.run::<()>(Command::CheckSpace { bytes: *needed }, &self.progress).await?;
+        }
+
+        self.progress.total_bytes.store(total_bytes, Relaxed);
+        self.progress.total_files.store(total_files, Relaxed);
         self.wait_for("");
-        Ok(())
+        Ok(downloads)
     }
+}
+
+/// Runs a job on each new directory.
+async fn each_directory<J: Job<Output = ()>>(
+    record: &VolumeMove,
+    job: fn(PathBuf) -> J,
+) -> Result<(), CopyError> {
+    for moved in &record.volumes {
+        let path = Path::new(&moved.to_path);
+        volumes::run_job(job(path.into())).await.map_err(|error| on_target(path, &error))?;
+    }
+    Ok(())
 }
 
 /// Unpacks the pods' images, so that this is not part of their downtime. The pods report any failure later.
@@ -274,19 +247,6 @@ async fn fetch_images(mover: &Mover, record: &VolumeMove) {
                     .await;
         }
     }
-}
-
-fn sync(path: &Path) -> io::Result<()> {
-    Ok(nix::unistd::syncfs(File::open(path)?)?)
-}
-
-fn pass(receiver: &mut Receiver, is_final: bool) -> Result<(), CopyError> {
-    receiver.pass(is_final)?;
-    if is_final && receiver.survey().map(|(source, copy)| source.digest != copy.digest)? {
-        let why = "the copy differs from the volume after the final pass: check that no process on either node writes to their directories";
-        return Err(CopyError::Failed(why.into()));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -153,7 +153,10 @@ pub struct Channel {
 }
 
 fn lost(error: io::Error) -> CopyError {
-    CopyError::Lost(error.to_string())
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => CopyError::Lost("the stream has ended".into()),
+        _ => CopyError::Lost(error.to_string()),
+    }
 }
 
 fn unexpected() -> CopyError {

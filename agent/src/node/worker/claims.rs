@@ -1,44 +1,31 @@
-//! The directories of PersistentVolumes on this node: created for the first pod, and removed with the claim.
+//! Resolves a pod's claims to the directories or exports that it mounts.
 //!
-//! A directory that skein did not create is never removed, and a lost one is never recreated.
+//! A volume's directory is created for its first pod. A lost one is never recreated.
 
-mod ownership;
-
-use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::containers::process::Process;
-use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, ReclaimPolicy, VolumeMount};
+use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, VolumeMount};
 use api::{Object, containers, keys};
 use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
 use raft_store::View;
 use runtime::Runtime;
 use runtime::state::{ContainerStatus, PodState};
 use serde_json::{Value, json};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::fields::claim_names;
 use super::spec::volume_group;
-use crate::clock;
-use crate::cluster::Cluster;
-use crate::events::Report;
+use crate::node::volumes::jobs::Prepare;
+use crate::node::volumes::ownership::Scope;
+use crate::node::volumes::{record_directory, run_job};
 use crate::objects::delete::DeleteOptions;
-use crate::objects::{Freshness, Objects, Target, WriteOptions};
-use crate::store::{decode_object, shared_object};
-use ownership::Scope;
+use crate::objects::{Objects, Target};
+use crate::store::decode_object;
 
-/// Delay before a failed removal of a directory is retried.
-const RETRY: Duration = Duration::from_secs(30);
 /// How long a container's start waits for its new claims to be bound before the attempt fails.
 const BINDING: Duration = Duration::from_secs(1);
-
-fn target(name: &str) -> Target<'_> {
-    Target { kind: PersistentVolume::KIND, namespace: "", name }
-}
 
 /// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
 pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
@@ -171,9 +158,9 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
     let path = spec.local().path().to_string();
     let is_new =
         directory::provisioned_path(volume).is_some() && !volume.finalizers().contains(&DIRECTORY_FINALIZER);
-    let own = path.clone();
-    let made = clock::blocking(move || create_directory(Path::new(&own), is_new, group)).await;
-    made.map_err(|error| error.to_string())?.map_err(|error| match error.kind() {
+
+    run_job(Prepare { path: path.clone().into(), is_new, group }).await.map_err(|error| match error.kind() {
+        io::ErrorKind::TimedOut => error.to_string(),
         io::ErrorKind::NotFound if volume.annotation(directory::RESTORE_ANNOTATION).is_some() => {
             "waiting for its data to be restored from a backup".into()
         }
@@ -181,108 +168,13 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
         _ => format!("{path}: {error}"),
     })?;
     if is_new {
-        let mark = |volume: &Object| Ok(with_finalizer(volume, true));
-        let marked = objects.change(target(volume.name()), WriteOptions::default(), mark).await;
-        marked.map_err(|error| error.to_string())?;
+        record_directory(objects, volume.name(), true).await.map_err(|error| error.to_string())?;
     }
     Ok(json!({"path": path, "type": "Directory"}))
 }
 
-/// A new directory is writable by all, like an emptyDir. Its files belong to the pod's group, if it has one.
-pub fn create_directory(path: &Path, is_new: bool, group: Option<(u32, Scope)>) -> io::Result<()> {
-    if is_new {
-        fs::DirBuilder::new().recursive(true).mode(0o755).create(path)?;
-        fs::set_permissions(path, Permissions::from_mode(0o777))?;
-    }
-    match group {
-        Some((group, scope)) => ownership::assign(path, group, scope),
-        None => fs::metadata(path).map(drop),
-    }
-}
-
-fn with_finalizer(volume: &Object, has_directory: bool) -> Object {
-    let (mut changed, mut finalizers) = (volume.clone(), volume.finalizers());
-    finalizers.retain(|name| *name != DIRECTORY_FINALIZER);
-    finalizers.extend(has_directory.then_some(DIRECTORY_FINALIZER));
-    changed.edit_meta().finalizers().set_json(finalizers);
-    changed
-}
-
-/// Removes the directories of volumes that are being deleted, until the process ends.
-pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
-    let mut changes = cluster.store.subscribe().kinds(&[PersistentVolume::KIND]);
-    loop {
-        let has_work = !pending_removal(&changes.view(), cluster.name()).is_empty();
-        let again = has_work && !remove_all(&cluster, &objects).await;
-        tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if again => {}
-        }
-    }
-}
-
-/// The deleted volumes that wait only for the removal of their directory on this node.
-fn pending_removal(view: &View, node: &str) -> Vec<Object> {
-    let prefix = keys::prefix(PersistentVolume::KIND, None);
-    let all = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
-    let is_left = |volume: &Object| {
-        volume.is_deleting()
-            && volume.finalizers() == [DIRECTORY_FINALIZER]
-            && PersistentVolume::of(volume).spec().persistent_volume_reclaim_policy() == ReclaimPolicy::Delete
-            && directory::volume_node(volume) == Some(node)
-    };
-    all.filter(|volume| is_left(volume)).map(Arc::unwrap_or_clone).collect()
-}
-
-/// Returns whether all were removed.
-async fn remove_all(cluster: &Cluster, objects: &Objects) -> bool {
-    // Removal is irreversible, so it is decided from a linearizable read.
-    let Ok(view) = objects.view(Freshness::Linearizable).await else { return false };
-    let mut all_removed = true;
-    for volume in pending_removal(&view, cluster.name()) {
-        let Some(path) = directory::provisioned_path(&volume).map(String::from) else { continue };
-        let own = path.clone();
-        let removed = clock::blocking(move || remove(Path::new(&own))).await;
-        let done = match removed.map_err(io::Error::other).flatten() {
-            Ok(()) => {
-                let free = |volume: &Object| Ok(with_finalizer(volume, false));
-                let freed = objects.change(target(volume.name()), WriteOptions::default(), free).await;
-                info!(
-                    volume = volume.name(),
-                    path, "removed the directory of a volume whose claim was deleted"
-                );
-                freed.is_ok()
-            }
-            Err(error) => {
-                warn!(volume = volume.name(), path, %error, "cannot remove the directory of a volume");
-                let message = format!("{path} on {}: {error}", cluster.name());
-                Report::warning(PersistentVolume::KIND, &volume, "VolumeFailedDelete", &message)
-                    .send(cluster)
-                    .await;
-                false
-            }
-        };
-        all_removed &= done;
-    }
-    all_removed
-}
-
-/// Fails if a file system is mounted inside the volume.
-pub fn remove(path: &Path) -> io::Result<()> {
-    if let Some(point) = runtime::mount_points_below(path)?.first() {
-        let point = point.display();
-        return Err(io::Error::other(format!("a file system is mounted at {point}: unmount it")));
-    }
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use images::Digest;
     use runtime::clock::Timestamp;
     use runtime::ids::{ContainerName, PodUid};
@@ -290,28 +182,6 @@ mod tests {
     use runtime::state::{ContainerState, Started};
 
     use super::*;
-
-    #[test]
-    fn only_provisioned_directories_of_this_node_are_removed() {
-        let volume = |name: &str, node: &str, policy: &str, finalizers: &[&str]| {
-            let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
-            let terms = json!([{"matchExpressions": [rule]}]);
-            let volume = json!({
-                "metadata": {"name": name, "finalizers": finalizers, "deletionTimestamp": "2027-01-01T00:00:00Z"},
-                "spec": {"persistentVolumeReclaimPolicy": policy, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}},
-            });
-            (keys::object(PersistentVolume::KIND, "", name), volume.to_string().into_bytes())
-        };
-        let view = crate::testing::view(&[
-            volume("elsewhere", "b", "Delete", &[DIRECTORY_FINALIZER]),
-            volume("goes", "a", "Delete", &[DIRECTORY_FINALIZER]),
-            volume("kept", "a", "Retain", &[DIRECTORY_FINALIZER]),
-            volume("used", "a", "Delete", &["kubernetes.io/pv-protection", DIRECTORY_FINALIZER]),
-        ]);
-        let names =
-            pending_removal(&view, "a").iter().map(|volume| volume.name().to_string()).collect::<Vec<_>>();
-        assert_eq!(names, ["goes"]);
-    }
 
     #[test]
     fn data_is_kept_until_an_orphaned_pod_stops() {
@@ -337,27 +207,6 @@ mod tests {
         assert!(is_orphan(&view, &running("old")));
         let ended = PodState { containers: Vec::new(), ..running("old") };
         assert!(!is_orphan(&view, &ended));
-    }
-
-    #[test]
-    fn a_directory_is_created_once_and_a_lost_one_is_not_recreated() {
-        let base = std::env::temp_dir().join(format!("skein-volumes-{}", std::process::id()));
-        let path = base.join("pvc-1_default_data");
-        assert_eq!(create_directory(&path, false, None).unwrap_err().kind(), io::ErrorKind::NotFound);
-        create_directory(&path, true, None).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o7777, 0o777);
-        let own = fs::metadata(&path).unwrap().gid();
-        create_directory(&path, false, Some((own, Scope::Nothing))).unwrap();
-        assert_eq!(
-            fs::metadata(&path).unwrap().mode() & 0o7777,
-            0o2777,
-            "new files have the directory's group"
-        );
-        fs::write(path.join("file"), "x").unwrap();
-        remove(&path).unwrap();
-        remove(&path).unwrap();
-        assert!(!path.exists());
-        fs::remove_dir_all(base).unwrap();
     }
 
     #[test]

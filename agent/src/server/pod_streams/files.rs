@@ -1,25 +1,23 @@
 //! Copies files from and to a Docker-style container as tar archives, whatever its state and node.
 //!
-//! [`begin`] serves any HTTP front end. The container's node does the work on a blocking thread, which the bounded
+//! [`begin`] serves any HTTP front end. The container's node does the work in a helper process, which the bounded
 //! channels of the session hold back, so memory use does not depend on the size of the copy.
 
-use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::time::Duration;
 
 use api::errors::ApiError;
 use api::pod_security::Level;
 use api::typed::Pod;
 use api::{containers, keys};
-use bytes::{Buf, Bytes};
 use runtime::ids::{ContainerName, PodUid};
-use runtime::{FileSystem, FileSystemError, Interrupt};
-use tokio::runtime::Handle;
+use runtime::{FileMetadata, FileOperation, FileSystem, FileSystemError};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 use super::sessions::{self, Far, Session};
 use super::{Place, PodAccess, choose, find};
-use crate::clock;
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat, SessionMode};
 use crate::node::worker::{claims, spec};
 use crate::objects::guards::pod_security;
@@ -30,7 +28,9 @@ const CHUNK: usize = 64 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long input is discarded after the end, so that a client that is still sending receives the result.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// Each copy occupies a thread of the blocking pool.
+/// How long the helper of a failed copy may take to remove its incomplete file.
+const CLEANUP_TIME: Duration = Duration::from_secs(3);
+/// Each copy has a process.
 static SLOTS: Semaphore = Semaphore::const_new(64);
 
 /// Starts an action on a path; see [`FileAction`] for the frames. Fails with `NoSuchPath` if the pod is not a
@@ -99,17 +99,21 @@ impl Transfer {
         Ok(Transfer { files, path, action, _slot })
     }
 
-    pub async fn run(self, Far { input, output }: Far) {
+    pub async fn run(mut self, Far { mut input, output }: Far) {
         let interrupt = self.files.interrupt();
-        let mut pipe =
-            Pipe { input, output: output.clone(), rest: Bytes::new(), has_ended: false, interrupt };
-        let worked = clock::blocking(move || {
-            let result = self.act(&mut pipe).map_err(|error| format!("{}: {error}", self.path));
-            // Close the files before the last interrupt, for which a start may be waiting.
-            drop(self);
-            (result, pipe.input)
-        });
-        let Ok((result, mut input)) = worked.await else { return };
+        let result = tokio::select! {
+            result = self.copy(&mut input, &output) => result,
+            () = interrupt.wait() => Err(io::Error::other("the container was started or removed during the copy")),
+        };
+        if result.is_err() {
+            let _ = tokio::time::timeout(CLEANUP_TIME, self.files.finish()).await;
+        }
+        let result = result.map_err(|error| format!("{}: {error}", self.path));
+
+        // A start may be waiting for both.
+        drop(self);
+        drop(interrupt);
+
         let drain = async { while input.recv().await.is_some() {} };
         let report = async {
             let _ = output.send(result.map_or_else(ExecFrame::Failed, |()| ExecFrame::Exit(0))).await;
@@ -122,31 +126,37 @@ impl Transfer {
         }
     }
 
-    fn act(&self, pipe: &mut Pipe) -> io::Result<()> {
-        let stat = match self.files.stat(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            found => Some(found?),
-        };
-        let stat = stat.map(|(stat, target)| FileStat {
-            mode: stat.mode(),
-            size: stat.len(),
-            modified: (stat.mtime(), stat.mtime_nsec()),
-            link_target: target.map(|path| path.to_string_lossy().into()),
-        });
-        pipe.send(ExecFrame::Stat(stat))?;
-        match &self.action {
-            FileAction::Stat => Ok(()),
-            FileAction::Read { name } => {
-                self.files.export(&self.path, name, BufWriter::with_capacity(CHUNK, pipe))
-            }
+    async fn copy(
+        &mut self,
+        input: &mut mpsc::Receiver<ExecFrame>,
+        output: &mpsc::Sender<ExecFrame>,
+    ) -> io::Result<()> {
+        let operation = match self.action.clone() {
+            FileAction::Stat => FileOperation::Stat,
+            FileAction::Read { name } => FileOperation::Export { name },
             FileAction::Write { keeps_owners, allows_tmpfs } => {
-                let owner = (!keeps_owners).then(|| self.files.user());
-                let archive = BufReader::with_capacity(CHUNK, &mut *pipe);
-                self.files.extract(&self.path, archive, owner, *allows_tmpfs)?;
-                // An archive may lack its end marker, so only the client knows whether it has sent everything.
-                io::copy(pipe, &mut io::sink()).map(drop)
+                FileOperation::Extract { keeps_owners, allows_tmpfs }
             }
-        }
+        };
+        let (metadata, archive) = self.files.begin(&self.path, operation).await?;
+
+        // A client that has sent its whole archive may have left already.
+        let stat = metadata.map(|FileMetadata { mode, size, modified, link_target }| FileStat {
+            mode,
+            size,
+            modified,
+            link_target,
+        });
+        let _ = output.send(ExecFrame::Stat(stat)).await;
+
+        let transfer = async {
+            match self.action {
+                FileAction::Stat => Ok(()),
+                FileAction::Read { .. } => download(archive, output).await,
+                FileAction::Write { .. } => upload(input, archive).await,
+            }
+        };
+        tokio::try_join!(transfer, self.files.finish()).map(drop)
     }
 }
 
@@ -161,55 +171,37 @@ async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, S
     access.runtime.files(uid, spec).await.map_err(|error| error.to_string())
 }
 
-/// A session's frames as blocking streams of bytes.
-struct Pipe {
-    input: mpsc::Receiver<ExecFrame>,
-    output: mpsc::Sender<ExecFrame>,
-    rest: Bytes,
-    has_ended: bool,
-    interrupt: Interrupt,
+async fn unless_idle<T>(step: impl Future<Output = T>) -> io::Result<T> {
+    let result = tokio::time::timeout(IDLE_TIMEOUT, step).await;
+    result.map_err(|_| io::Error::other("the copy made no progress for 5 minutes"))
 }
 
-/// `None` from `transfer` means that the client has disconnected.
-fn wait<T>(interrupt: &Interrupt, transfer: impl Future<Output = Option<T>>) -> io::Result<T> {
-    let outcome = Handle::current().block_on(async {
-        tokio::select! {
-            biased;
-            () = interrupt.wait() => Err("the container was started or removed during the copy"),
-            done = transfer => done.ok_or("the client has disconnected"),
-            () = tokio::time::sleep(IDLE_TIMEOUT) => Err("the copy made no progress for 5 minutes"),
+fn disconnected() -> io::Error {
+    io::Error::other("the client has disconnected")
+}
+
+/// Passes the client's archive to the helper.
+async fn upload(input: &mut mpsc::Receiver<ExecFrame>, mut archive: UnixStream) -> io::Result<()> {
+    loop {
+        let bytes = match unless_idle(input.recv()).await?.ok_or_else(disconnected)? {
+            ExecFrame::Stdin(bytes) => bytes,
+            ExecFrame::StdinEnd => return Ok(()),
+            _ => continue,
+        };
+        // A helper that has stopped reading reports why.
+        if archive.write_all(&bytes).await.is_err() {
+            return Ok(());
         }
-    });
-    outcome.map_err(|why| io::Error::new(ErrorKind::ConnectionAborted, why))
-}
-
-impl Pipe {
-    fn send(&self, frame: ExecFrame) -> io::Result<()> {
-        wait(&self.interrupt, async { self.output.send(frame).await.ok() })
     }
 }
 
-impl Write for Pipe {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = bytes.len().min(CHUNK);
-        self.send(ExecFrame::Stdout(bytes[..count].to_vec())).map(|()| count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Read for Pipe {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty() && !self.has_ended {
-            match wait(&self.interrupt, self.input.recv())? {
-                ExecFrame::Stdin(bytes) => self.rest = bytes.into(),
-                frame => self.has_ended = frame == ExecFrame::StdinEnd,
-            }
+/// Passes the helper's archive to the client.
+async fn download(mut archive: UnixStream, output: &mpsc::Sender<ExecFrame>) -> io::Result<()> {
+    loop {
+        let mut bytes = Vec::with_capacity(CHUNK);
+        if archive.read_buf(&mut bytes).await? == 0 {
+            return Ok(());
         }
-        let count = buffer.len().min(self.rest.len());
-        self.rest.copy_to_slice(&mut buffer[..count]);
-        Ok(count)
+        unless_idle(output.send(ExecFrame::Stdout(bytes))).await?.map_err(|_| disconnected())?;
     }
 }

@@ -82,7 +82,7 @@ impl Kind {
                 std::fs::create_dir_all(path)?;
                 let into = Confinement::Local { directory: &File::open(path)?.into(), name: Path::new(".") };
                 let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-                extract(BufReader::new(&archive), &into, Some(owner))
+                extract(BufReader::new(&archive), &into, Some(owner)).map(drop)
             }
             _ if self.is_stdout() => io::copy(&mut archive, &mut io::stdout()).map(drop),
             _ => io::copy(&mut archive, &mut File::create(path)?).map(drop),

@@ -10,15 +10,18 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use api::typed::GroupChangePolicy;
+use images::durable;
+use runtime::helper::child;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
 const FILE_BITS: u32 = 0o660;
 /// With the setgid bit, new files inherit the directory's group.
 const DIRECTORY_BITS: u32 = 0o2770;
 
 /// Which files to change if the volume's root already belongs to the group. Otherwise all are changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
     Nothing,
     /// The group's own files keep their mode, which programs such as PostgreSQL restrict and check.
@@ -42,6 +45,8 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
     let found = root.metadata()?;
     let scope = if is_assigned(&found, group) { scope } else { Scope::All };
     let mut directories = Vec::from_iter((scope != Scope::Nothing).then(|| PathBuf::from(".")));
+    let mut has_changed = false;
+
     while let Some(directory) = directories.pop() {
         let Some(opened) = open_below(&root, &directory)? else { continue };
         if !opened.metadata()?.is_dir() {
@@ -52,12 +57,19 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
             let Some(file) = open_below(&opened, Path::new(&name))? else { continue };
             let found = file.metadata()?;
             if !found.is_symlink() && (scope == Scope::All || found.gid() != group) {
-                change(&file, &found, group)?;
+                has_changed |= change(&file, &found, group)?;
             }
             directories.extend(found.is_dir().then(|| directory.join(name)));
         }
     }
-    change(&root, &found, group)
+
+    if has_changed {
+        child::with_long_timeout(|| rustix::fs::syncfs(&root))?;
+    }
+    if change(&root, &found, group)? {
+        durable::sync(path)?;
+    }
+    Ok(())
 }
 
 fn bits(file: &Metadata) -> u32 {
@@ -68,12 +80,14 @@ fn is_assigned(file: &Metadata, group: u32) -> bool {
     file.gid() == group && file.mode() & bits(file) == bits(file)
 }
 
-fn change(file: &File, found: &Metadata, group: u32) -> io::Result<()> {
+/// Returns whether the file needed a change.
+fn change(file: &File, found: &Metadata, group: u32) -> io::Result<bool> {
     if is_assigned(found, group) {
-        return Ok(());
+        return Ok(false);
     }
     chown(descriptor_path(file), None, Some(group))?;
-    fs::set_permissions(descriptor_path(file), Permissions::from_mode(found.mode() | bits(found)))
+    fs::set_permissions(descriptor_path(file), Permissions::from_mode(found.mode() | bits(found)))?;
+    Ok(true)
 }
 
 /// `None` for what is gone, behind a symlink, on another mount, or nested too deeply to have a path.

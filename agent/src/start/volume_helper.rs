@@ -1,0 +1,30 @@
+//! The entry point of `skein volume-helper`, with the list of the agent's jobs ([`runtime::helper`]).
+
+use std::process::ExitCode;
+
+use runtime::helper::child::{self, Handler};
+
+use crate::backups::volume_jobs;
+use crate::node::moves;
+use crate::node::volumes::{jobs, privacy};
+
+const JOBS: &[Handler] = &[
+    Handler::of::<jobs::Prepare>(),
+    Handler::of::<jobs::Remove>(),
+    Handler::of::<jobs::Resolve>(),
+    Handler::of::<jobs::SyncFileSystem>(),
+    Handler::of::<jobs::MeasureSpace>(),
+    Handler::of::<privacy::jobs::Protect>(),
+    Handler::of::<privacy::jobs::CountExposed>(),
+    Handler::of::<moves::jobs::SendVolume>(),
+    Handler::of::<moves::jobs::ReceiveVolume>(),
+    Handler::of::<volume_jobs::CreateStaging>(),
+    Handler::of::<volume_jobs::Publish>(),
+];
+
+pub fn main(mut args: impl Iterator<Item = String>) -> ExitCode {
+    match args.next().unwrap_or_default().as_str() {
+        volume_jobs::CONFINED_RESTIC => volume_jobs::confined_restic(args),
+        job => child::main(job, JOBS),
+    }
+}

@@ -125,7 +125,7 @@ impl Host {
     }
 
     /// If an ext4 image exists here at boot, the host mounts it at /var/lib/skein in place of `data_path`.
-    pub(crate) fn disk_path(&self) -> PathBuf {
+    pub fn disk_path(&self) -> PathBuf {
         self.directory().join("disk")
     }
 

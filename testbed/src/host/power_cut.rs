@@ -16,7 +16,7 @@ const RELEASE_LIMIT: Duration = Duration::from_secs(60);
 
 impl Host {
     /// Kills a host that has a disk image. Peers get no FIN, RST or ICMP error, and unsynced data is lost.
-    pub(crate) fn cut_power(&self) -> Result<(), HostError> {
+    pub fn cut_power(&self) -> Result<(), HostError> {
         let init = self.init_pid()?;
         let open = |path: String| File::open(path).map_err(|source| self.io("holding its mounts", source));
         // Holding only the disk is not enough: unmounting an overlay also syncs the file system below it.
@@ -33,7 +33,7 @@ impl Host {
 
     /// Waits until the previous boot's file system is gone. Until then, `mount` would reuse its loop device, and
     /// with it the file system that was shut down.
-    pub(crate) fn wait_for_disk_release(&self) -> Result<(), HostError> {
+    pub fn wait_for_disk_release(&self) -> Result<(), HostError> {
         let image = self.disk_path();
         let is_released = || (!has_loop_device(&image)).then_some(());
 

@@ -40,7 +40,7 @@ printf '#compdef skein\nsource <(skein completion zsh) && $_comps[skein] "$@"\n'
 cargo deb -p cli --locked --target "$target" --no-build --no-strip --fast --deb-version "$version" --output "$dist/$name.deb" >/dev/null
 
 tar -czf "$dist/$name.tar.gz" --owner=0 --group=0 --sort=name --mtime="@$SOURCE_DATE_EPOCH" --transform "s|^|$name/|" \
-    LICENSE README.md CHANGELOG.md docs examples -C "$PWD/$stage" skein skein-testbed -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
+    LICENSE README.md README.ja.md CHANGELOG.md ARCHITECTURE.md CONTRIBUTING.md docs examples -C "$PWD/$stage" skein skein-testbed -C "$PWD/packaging" skein.service -C "$PWD/scripts" install.sh
 cp scripts/install.sh $dist/
 (cd $dist && sha256sum "$name".* install.sh >SHA256SUMS)
 echo "package: $dist/$name.deb and .tar.gz, install.sh, SHA256SUMS"

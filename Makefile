@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test lint fmt bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm clients parity console-test
+.PHONY: help demo check test lint fmt docs bench bench-store perf release package box sim sim-long sim-planted sim-speed chaos chaos-store fuzz fuzz-guided leaks vm clients parity console-test
 
 # Handed to demo, chaos, bench, check and test: make demo ARGS=--once, make test ARGS='-E "package(api)"'
 ARGS ?=
@@ -69,6 +69,10 @@ lint: ## Check formatting, clippy, licenses, banned crates, advisories, rustdoc,
 fmt: ## Format the source code
 	@scripts/setup.sh
 	@scripts/cargo.sh fmt --all
+
+docs: ## Build the manual into a searchable site: target/site/index.html
+	@scripts/setup.sh docs
+	@scripts/docs.sh
 
 bench: ## Measure start, scale and failover times of the release binary (needs root; PROFILE=perf measures the profiling build; ARGS=api compares the API with kube-apiserver, ARGS=compose Compose with Docker, ARGS=volumes moves with rsync)
 	@$(SETUP_CLUSTER) $(if $(filter api,$(firstword $(ARGS))),bench-api,bench-net) $(if $(filter compose,$(ARGS)),bench-compose) $(if $(filter volumes,$(ARGS)),bench-volumes)

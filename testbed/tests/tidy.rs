@@ -10,6 +10,8 @@ mod fields;
 mod layers;
 #[path = "tidy/lookups.rs"]
 mod lookups;
+#[path = "tidy/manual.rs"]
+mod manual;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -338,25 +340,6 @@ fn is_date_line(line: &str) -> bool {
     let digits =
         date.char_indices().all(|(at, c)| if at == 4 || at == 7 { c == '-' } else { c.is_ascii_digit() });
     date.len() == 10 && digits
-}
-
-#[test]
-fn links_of_pages_lead_somewhere() {
-    let mut broken = Vec::new();
-    for page in pages() {
-        let directory = root().join(&page.path).parent().expect("a file has a directory").to_owned();
-        let missing = links(&page.text).into_iter().filter(|target| !directory.join(target).exists());
-        broken.extend(missing.map(|target| format!("{}: {target}", page.path)));
-    }
-    nothing("links to files that do not exist:", broken);
-}
-
-/// Targets of `[text](target)` that are files, without what follows `#`. Fenced code has no links.
-fn links(text: &str) -> Vec<&str> {
-    let prose = text.split("\n```").step_by(2);
-    let targets = prose.flat_map(|prose| prose.split("](").skip(1)).filter_map(|rest| rest.split(')').next());
-    let files = targets.filter(|target| !target.contains("://") && !target.starts_with("mailto:"));
-    files.filter_map(|target| target.split('#').next()).filter(|target| !target.is_empty()).collect()
 }
 
 #[test]

@@ -26,13 +26,16 @@ pub(crate) mod ownership;
 mod pod;
 mod priority;
 mod quota;
+pub(crate) mod references;
 mod replacements;
 mod rules;
 pub(crate) mod sealed;
 mod secret;
 mod service;
 pub(crate) mod token_secrets;
+pub(crate) mod unused_claims;
 pub(crate) mod verbatim;
+mod volume_writers;
 mod webhooks;
 
 use std::sync::Arc;
@@ -103,7 +106,11 @@ pub struct Target<'a> {
     pub name: &'a str,
 }
 
-impl Target<'_> {
+impl<'a> Target<'a> {
+    pub fn of(kind: &'static Kind, object: &'a Object) -> Target<'a> {
+        Target { kind, namespace: object.namespace(), name: object.name() }
+    }
+
     pub fn key(&self) -> String {
         keys::object(self.kind, self.namespace, self.name)
     }
@@ -187,6 +194,11 @@ fn check_identity(kind: &Kind, namespace: &str, name: Option<&str>, object: &Obj
         )),
         _ => Ok(()),
     }
+}
+
+/// A conflict with the cluster's state, whose message is shown as it is.
+pub fn state_conflict(message: String) -> ApiError {
+    ApiError::FieldConflict { message, causes: Vec::new() }
 }
 
 pub fn no_leader() -> ApiError {

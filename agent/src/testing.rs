@@ -54,6 +54,24 @@ impl Bed {
         bed
     }
 
+    /// An empty cluster at the newest version.
+    pub fn upgraded() -> Bed {
+        let mut bed = Bed::with(&[]);
+        bed.propose(Command::SetVersion { version: raft_store::version::NEWEST, epoch: bed.view().epoch() });
+        assert_eq!(bed.view().version(), raft_store::version::NEWEST);
+        bed
+    }
+
+    /// Returns whether the transaction's conditions held.
+    pub fn commit(&mut self, mut transaction: Transaction) -> bool {
+        let sequence = self.sequence + 1;
+        let witness = format!("committed/{sequence}");
+        transaction.ops.push(Op::Put { key: (&witness).into(), value: vec![1].into() });
+
+        self.propose(Command::Transact { session: SESSION, sequence, epoch: None, transaction });
+        self.view().get(witness.as_bytes()).is_some()
+    }
+
     pub fn view(&self) -> View {
         self.replica.view()
     }

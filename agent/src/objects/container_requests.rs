@@ -13,7 +13,7 @@ use raft_store::version;
 use serde_json::json;
 
 use super::guards::pod_security;
-use super::{Freshness, Objects, Target, write_error};
+use super::{Freshness, Objects, Target, volume_writers, write_error};
 use crate::store::{TransactError, TransactionBuilder, decode_object};
 
 /// Attempts to write while the container's node updates its status.
@@ -81,6 +81,7 @@ pub async fn submit(
         })?;
         api::managed::system::record(Pod::KIND, &pod, &mut new, crate::clock::wall());
         let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
+        let plan = volume_writers::admit(plan, &view, Pod::KIND, Some(&pod), &new)?;
         let plan = plan.put(&target.key(), new.to_vec());
         // A container that has ended is charged again when it starts.
         let write = control::quota::Transition { kind: target.kind, old: Some(&pod), new: Some(&new) };

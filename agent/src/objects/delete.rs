@@ -6,10 +6,11 @@ use api::kinds::Kind;
 use api::webhooks::Operation;
 use api::{Object, duration};
 use jiff::{SignedDuration, Timestamp};
+use raft_store::View;
 use serde_json::{Value, json};
 
 use super::rules::Rules;
-use super::{Freshness, MAX_ATTEMPTS, Objects, Target, WriteOptions, budget, write_error};
+use super::{Freshness, MAX_ATTEMPTS, Objects, Target, WriteOptions, budget, references, write_error};
 use crate::clock;
 use crate::store::{TransactError, TransactionBuilder, decode_object};
 
@@ -27,6 +28,11 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
+    /// Spares a newer object with the same name.
+    pub fn exactly(object: &Object) -> DeleteOptions {
+        DeleteOptions { uid: Some(object.uid().into()), ..DeleteOptions::default() }
+    }
+
     /// Parses the body of a DELETE. The server overrides the result with the query parameters.
     pub fn from_body(body: &Value) -> DeleteOptions {
         let text = |pointer: &str| body.pointer(pointer).and_then(Value::as_str).map(String::from);
@@ -99,6 +105,17 @@ pub fn release(target: Target<'_>, object: &Object, plan: TransactionBuilder) ->
 impl Objects {
     /// Deletes one object. Returns the `Status` of a completed deletion, or the terminating object.
     pub async fn delete(&self, target: Target<'_>, options: &DeleteOptions) -> Result<Value, ApiError> {
+        self.delete_if(target, options, |_, _| Ok(())).await
+    }
+
+    /// Deletes an object that passes `check`. The check is repeated if the object changes or gains a user before the
+    /// deletion commits.
+    pub async fn delete_if(
+        &self,
+        target: Target<'_>,
+        options: &DeleteOptions,
+        check: impl Fn(&Object, &View) -> Result<(), ApiError>,
+    ) -> Result<Value, ApiError> {
         check_deletable(target)?;
         let (model, write) = (
             self.model(target.kind).await?,
@@ -117,6 +134,7 @@ impl Objects {
             let object = decode_object(entry)?;
             match check_preconditions(target, &object, options)
                 .and_then(|()| check_unused(target, &object, &view))
+                .and_then(|()| check(&object, &view))
             {
                 Err(_) if attempt == 0 => continue,
                 met => met?,
@@ -135,6 +153,11 @@ impl Objects {
             let done = deleted_status(target.kind.plural, target.kind.group, target.name, object.uid());
             let plan = TransactionBuilder::new().expect_revision(&target.key(), entry.mod_revision().0);
             let plan = spent.into_iter().fold(plan, budget::write);
+            let plan = references::expect_no_new_users(
+                plan,
+                &view,
+                &(Rules::of(target.kind).referred_to_as)(&object),
+            );
             let (plan, answer) = match verdict {
                 Verdict::Remove => {
                     let plan = (Rules::of(target.kind).on_removal)(&object, &view, plan)?;
@@ -169,7 +192,7 @@ fn check_deletable(target: Target<'_>) -> Result<(), ApiError> {
     Err(ApiError::Denied { resource: target.kind.resource(), name: target.name.into(), why })
 }
 
-fn check_unused(target: Target<'_>, object: &Object, view: &raft_store::View) -> Result<(), ApiError> {
+fn check_unused(target: Target<'_>, object: &Object, view: &View) -> Result<(), ApiError> {
     let named = match (Rules::of(target.kind).users)(object, view).as_slice() {
         [] => return Ok(()),
         [one] => one.clone(),

@@ -22,7 +22,7 @@ use api::{Object, keys};
 use raft_store::View;
 
 use super::webhooks::Admission;
-use super::{Objects, Part, namespace};
+use super::{Objects, Part, namespace, references, volume_writers};
 use crate::access::{Attributes, Caller, escalation, policy};
 pub(crate) use crate::store::all;
 use crate::store::{TransactionBuilder, shared_object};
@@ -63,8 +63,15 @@ impl Objects {
         write: Write<'_>,
         plan: TransactionBuilder,
     ) -> Result<TransactionBuilder, ApiError> {
-        let plan = self.guard(write, plan).await?;
-        admission.validate(write.view, write.old, write.new).await.map(|()| plan)
+        let mut plan = self.guard(write, plan).await?;
+
+        let Write { view, kind, part, old, new } = write;
+        if part != Part::Status {
+            plan = volume_writers::admit(plan, view, kind, old, new)?;
+            plan = references::record(plan, view, kind, old, new);
+        }
+
+        admission.validate(view, old, new).await.map(|()| plan)
     }
 
     /// Decides whether the caller may make this write, and adds what the decision rests on to its transaction. The

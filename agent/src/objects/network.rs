@@ -160,7 +160,7 @@ pub fn users(object: &Object, view: &View) -> Vec<String> {
             None => has_address || names(pod),
         }
     });
-    pods.chain(all(view, typed::Namespace::KIND).filter(names)).map(title).collect()
+    pods.chain(all(view, typed::Namespace::KIND).filter(names)).map(|user| title(&user)).collect()
 }
 
 /// The pods in its namespace whose network, PID or IPC namespaces a pod joins, directly or through others.
@@ -186,7 +186,7 @@ pub fn users_of_pool(pool: &Object, view: &View) -> Vec<String> {
     let is_in_pool = |address: Ipv4Addr| balancer::ranges(pool).any(|range| range.contains(&address));
     all(view, typed::Service::KIND)
         .filter(|service| balancer::given(service).is_some_and(|(ip, _)| is_in_pool(ip)))
-        .map(title)
+        .map(|user| title(&user))
         .collect()
 }
 
@@ -257,13 +257,14 @@ fn all(view: &View, kind: &Kind) -> impl Iterator<Item = Object> {
     entries.into_iter().filter_map(|entry| Object::from_slice(entry.value()).ok())
 }
 
-fn title(object: Object) -> String {
+/// How an error names the user of something.
+pub fn title(object: &Object) -> String {
     let within = if matches!(object.namespace(), "" | "default") {
         String::new()
     } else {
         format!("{}/", object.namespace())
     };
-    match api::containers::is(&object, api::containers::CONTAINER) {
+    match api::containers::is(object, api::containers::CONTAINER) {
         true => format!("container {within}{}", api::containers::names::shown(&object.0)),
         false => format!("{} {within}{}", object.kind().to_lowercase(), object.name()),
     }

@@ -15,6 +15,7 @@ use super::delete::DeleteOptions;
 use super::ingress::{
     admit_class, admit_ingress, certificate_warnings, change_class, check_issuer_version, class_warnings,
 };
+use super::references::{self, Reference};
 use super::{definition, dns, holds, namespace, network, pod, priority, secret, service};
 use crate::clock;
 use crate::store::TransactionBuilder;
@@ -45,6 +46,8 @@ pub struct Rules {
     pub is_deletable: fn(&str) -> bool,
     /// The objects that use it, which must be deleted first.
     pub users: fn(&Object, &View) -> Vec<String>,
+    /// The references through which it can gain a user while it is being deleted.
+    pub referred_to_as: fn(&Object) -> Vec<Reference>,
     /// The propagation policy of a deletion that names none.
     pub propagation: &'static str,
     /// Its grace period, in seconds.
@@ -69,6 +72,7 @@ const BASE: Rules = Rules {
     on_removal: |_, _, plan| Ok(plan),
     is_deletable: |_| true,
     users: |_, _| Vec::new(),
+    referred_to_as: |_| Vec::new(),
     propagation: "Background",
     grace: |_, _| 0,
     on_terminating: |_, _, _| {},
@@ -136,6 +140,7 @@ static RULES: [Rules; 34] = [
         },
         is_deletable: |name| name != api::network::DEFAULT,
         users: network::users,
+        referred_to_as: |network| vec![Reference::Network(network.name().into())],
         ..BASE
     },
     Rules {
@@ -227,6 +232,7 @@ static RULES: [Rules; 34] = [
     Rules {
         kind: typed::PersistentVolumeClaim::ID,
         prepare: |claim| pending(claim, "kubernetes.io/pvc-protection"),
+        referred_to_as: references::to_claim,
         ..BASE
     },
     Rules {

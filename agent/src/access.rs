@@ -160,6 +160,20 @@ pub struct Notes {
     pub created: Option<String>,
     /// The kind in the version of the request's path, and its subresource.
     pub resource: Option<(&'static api::Kind, String)>,
+    /// Each gets an entry of its own in the audit log.
+    pub deletions: Vec<Deletion>,
+}
+
+/// An attempt to delete an object that the handler has selected, as in a prune.
+#[derive(Debug)]
+pub struct Deletion {
+    pub kind: &'static api::Kind,
+    pub namespace: String,
+    pub name: String,
+    /// The caller lacks the permission.
+    pub is_denied: bool,
+    /// The status code, once it is known.
+    pub code: Option<u16>,
 }
 
 impl Caller {

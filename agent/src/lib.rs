@@ -11,6 +11,7 @@ pub mod clock;
 mod cluster;
 pub mod config;
 mod controllers;
+pub mod docker;
 pub mod doctor;
 pub mod drills;
 mod events;

@@ -40,6 +40,7 @@ mod logs;
 mod lookup;
 mod manual;
 mod network;
+mod operations;
 pub mod parser;
 mod pods;
 mod port_forward;

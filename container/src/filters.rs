@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 /// The fields that [`Filters::allow_pruning`] evaluates.
 pub const OF_PRUNE: [&str; 3] = ["label", "label!", "until"];
 
+#[derive(Default)]
 pub struct Filters(Vec<(String, String)>);
 
 impl Filters {

@@ -21,9 +21,14 @@ pub fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, String> {
     let name = if word == "bridge" { DEFAULT } else { word };
     let by_id =
         || all.iter().find(|network| word.len() >= 12 && containers::id(&network.0).starts_with(word));
-    all.iter().find(|network| network.name() == name).or_else(by_id).ok_or_else(|| {
-        format!("network {word} not found: list networks with 'skein network ls', or create it with 'skein network create {word}'")
-    })
+    all.iter().find(|network| network.name() == name).or_else(by_id).ok_or_else(|| not_found(word))
+}
+
+/// The error for an unknown name or ID.
+pub fn not_found(word: &str) -> String {
+    format!(
+        "network {word} not found: list networks with 'skein network ls', or create it with 'skein network create {word}'"
+    )
 }
 
 /// Translates Docker's create request into a Network. Also returns warnings about the fields that have no effect.

@@ -155,6 +155,17 @@ impl Drop for Entry {
             let event = self.event();
             self.log.write(is_denied, event);
         }
+
+        let deletions = self.caller.as_ref().map(|caller| std::mem::take(&mut caller.notes().deletions));
+        for deletion in deletions.unwrap_or_default() {
+            self.describe(
+                &Attributes::kind("delete", deletion.kind).named(&deletion.namespace, &deletion.name),
+            );
+            self.code = deletion.code;
+
+            let event = self.event();
+            self.log.write(deletion.is_denied, event);
+        }
     }
 }
 

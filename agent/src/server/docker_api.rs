@@ -16,9 +16,9 @@ mod volumes;
 
 use std::sync::Arc;
 
+use api::Object;
 use api::errors::ApiError;
 use api::kinds::Kind;
-use api::{Object, typed};
 use container::filters::Filters;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
@@ -29,10 +29,11 @@ use serde_json::{Value, json};
 use super::audit::Entry;
 use super::http::{self, Answer};
 use super::path::{Query, unescape};
-use super::skein_api::new_containers::Scope;
+use super::skein_api::new_containers::ContainerApi;
 use super::{ApiServer, User};
 use crate::access::{Attributes, Caller};
-use crate::objects::{Freshness, Objects, Target, guards};
+use crate::docker::{self, Context, Pruned, Scope};
+use crate::objects::{Freshness, Objects, Target};
 
 const NAMESPACE: &str = "default";
 /// The minor API versions that are accepted. All get the responses of the newest.
@@ -83,6 +84,14 @@ fn empty(code: u16) -> Outcome {
     Ok(http::plain(code, ""))
 }
 
+/// What a prune has removed. Docker's responses have no place for a partial result.
+fn completed<T>(pruned: Pruned<T>) -> Outcome<Vec<T>> {
+    match pruned.failure {
+        Some(failure) => Err(Failure(failure.code, failure.message)),
+        None => Ok(pruned.removed),
+    }
+}
+
 /// What outlives a request.
 #[derive(Default)]
 pub(crate) struct Sessions {
@@ -104,12 +113,21 @@ impl Call {
         self.server.cluster.name()
     }
 
-    fn scope(&self) -> Scope<'_> {
-        Scope { server: &self.server, caller: &self.caller, namespace: NAMESPACE }
+    fn container_api(&self) -> ContainerApi<'_> {
+        ContainerApi { server: &self.server, caller: &self.caller, namespace: NAMESPACE }
+    }
+
+    fn context(&self) -> Context<'_> {
+        Context {
+            objects: &self.server.objects,
+            caller: &self.caller,
+            namespace: NAMESPACE,
+            scope: Scope::Node(self.node()),
+        }
     }
 
     fn objects(&self, kind: &'static Kind) -> Objects {
-        self.scope().objects(kind)
+        self.context().writer(kind)
     }
 
     /// Without a quorum, reads show this node's last state, so that a proxy keeps its routes.
@@ -152,11 +170,7 @@ impl Call {
 
     /// This node's containers.
     fn containers(&self, view: &View) -> Vec<Arc<Object>> {
-        let mut pods = guards::all(view, typed::Pod::KIND, Some(NAMESPACE));
-        pods.retain(|pod| {
-            api::containers::is(pod, api::containers::CONTAINER) && pod.text("/spec/nodeName") == self.node()
-        });
-        pods
+        docker::containers::list(self.context(), view)
     }
 
     async fn container(&self, word: &str) -> Outcome<Object> {
@@ -167,7 +181,7 @@ impl Call {
 }
 
 fn target<'a>(kind: &'static Kind, object: &'a Object) -> Target<'a> {
-    Target { kind, namespace: object.namespace(), name: object.name() }
+    Target::of(kind, object)
 }
 
 /// A JSON body. An empty one is an empty object.
@@ -287,7 +301,7 @@ async fn route_container(
         ("PUT", ["archive"]) => archive::write(call, pod, request).await,
         ("POST", ["wait"]) => lifecycle::wait(call, pod),
         ("POST", ["rename"]) => {
-            call.scope().rename(pod.name(), call.text("name").unwrap_or("")).await?;
+            call.container_api().rename(pod.name(), call.text("name").unwrap_or("")).await?;
             empty(204)
         }
         ("POST", [verb @ ("start" | "stop" | "restart" | "kill" | "pause" | "unpause")]) => {

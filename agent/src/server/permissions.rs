@@ -9,8 +9,10 @@ use super::aggregation::Remote;
 use super::path::{Query, Resource, Route};
 use crate::access::Attributes;
 use crate::monitor::Report;
+use crate::objects::references::USER_KINDS;
 
 const OWN: &str = "skein.dev";
+const CLAIMS: &str = "persistentvolumeclaims";
 
 /// What the store stream requires.
 pub fn store_stream() -> Attributes<'static> {
@@ -20,6 +22,12 @@ pub fn store_stream() -> Attributes<'static> {
 /// What each group of a new credential requires. The groups are in the request's body, so its handler checks this.
 pub fn credential_group(group: &str) -> Attributes<'_> {
     Attributes::resource("impersonate", "", "groups").named("", group)
+}
+
+/// Adds what a route needs if its result tells whether pods and workloads use something. An empty namespace is all.
+fn with_users<'a>(permissions: &[Attributes<'a>], namespace: &'a str) -> Vec<Attributes<'a>> {
+    let lists = USER_KINDS.map(|kind| Attributes::kind("list", kind).named(namespace, ""));
+    [permissions, &lists].concat()
 }
 
 /// What a request asks for.
@@ -157,6 +165,24 @@ impl Asked {
             }
             ("create", ["containers", namespace, name, "connect" | "disconnect"]) => {
                 core("patch", "pods", namespace, name)
+            }
+            ("create", ["volumes", namespace]) => core(verb, CLAIMS, namespace, ""),
+            ("get", ["volumes", namespace, name]) => core(verb, CLAIMS, namespace, name),
+            ("create", ["networks"]) => own(verb, "networks"),
+            ("get", ["networks", "inspect"]) => {
+                return vec![own("list", "networks"), core("list", "pods", "", "")];
+            }
+            // The handlers of these removals and prunes also require `delete` on each object.
+            ("delete", ["volumes", namespace, name]) => {
+                return with_users(&[core("get", CLAIMS, namespace, name)], namespace);
+            }
+            ("get", ["volumes", namespace]) | ("create", ["prune", "volumes", namespace]) => {
+                return with_users(&[core("list", CLAIMS, namespace, "")], namespace);
+            }
+            ("get" | "delete", ["networks"]) | ("create", ["prune", "networks"]) => own("list", "networks"),
+            ("create", ["prune", "containers", namespace]) => core("list", "pods", namespace, ""),
+            ("create", ["prune", "images"]) => {
+                return with_users(&[own("list", "images"), own("delete", "images")], "");
             }
             ("get", ["network", "subnets"]) => own(verb, "cluster/network"),
             // These start pods or send packets.

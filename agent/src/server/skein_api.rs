@@ -6,6 +6,7 @@ pub(crate) mod backups;
 pub(crate) mod build;
 pub(crate) mod containers;
 mod credentials;
+mod docker;
 mod drills;
 mod encryption;
 pub(crate) mod images;
@@ -33,10 +34,11 @@ use super::path::Query;
 use super::pod_streams;
 use crate::access::Caller;
 use crate::cluster::Cluster;
+use crate::docker::{Context, Scope};
 use crate::doctor;
 use crate::members::join;
 use crate::server::ApiServer;
-use new_containers::{Options, Scope};
+use new_containers::{ContainerApi, Options};
 
 /// Answers one request; `rest` is the path below `/skein/v1/`.
 pub async fn answer(
@@ -48,6 +50,7 @@ pub async fn answer(
     let (cluster, user) = (&server.cluster, &caller.user);
     let query = Query::parse(request.uri().query());
     let parts: Vec<&str> = rest.split('/').collect();
+    let context = |namespace| Context { objects: &server.objects, caller, namespace, scope: Scope::Cluster };
     match (request.method().clone(), parts.as_slice()) {
         (Method::GET, ["cluster"]) => status::answer(cluster, &server.lifecycle).await,
         (Method::GET, ["history"]) => {
@@ -89,8 +92,29 @@ pub async fn answer(
             http::reply(200, &RegistryInfo { ca: cluster.identity.ca_certificate.clone(), addresses })
         }
         (Method::POST, ["containers", namespace, name, verb @ ("connect" | "disconnect")]) => {
-            network::endpoints::answer(&server.objects.on_behalf_of(caller), namespace, name, verb, request)
-                .await
+            docker::change_endpoint(context(namespace), name, verb, read(request).await?).await
+        }
+        (Method::GET, ["volumes", namespace]) => docker::list_volumes(context(namespace), &query).await,
+        (Method::POST, ["volumes", namespace]) => {
+            docker::create_volume(context(namespace), read(request).await?).await
+        }
+        (Method::GET, ["volumes", namespace, name]) => docker::inspect_volume(context(namespace), name).await,
+        (Method::DELETE, ["volumes", namespace, name]) => {
+            docker::remove_volume(context(namespace), name).await
+        }
+        (Method::GET, ["networks"]) => docker::list_networks(context(""), &query).await,
+        (Method::POST, ["networks"]) => docker::create_network(context(""), read(request).await?).await,
+        (Method::DELETE, ["networks"]) => docker::remove_network(context(""), &query).await,
+        (Method::GET, ["networks", "inspect"]) => docker::inspect_network(context(""), &query).await,
+        (Method::POST, ["prune", "containers", namespace]) => {
+            docker::prune_containers(context(namespace), &query).await
+        }
+        (Method::POST, ["prune", "volumes", namespace]) => {
+            docker::prune_volumes(context(namespace), &query).await
+        }
+        (Method::POST, ["prune", "networks"]) => docker::prune_networks(context(""), &query).await,
+        (Method::POST, ["prune", "images"]) => {
+            docker::prune_images(context(""), &server.images, &query).await
         }
         (Method::GET, ["network", "check"]) => network::check(cluster, &server.fabric).await,
         (Method::GET, ["network", "subnets"]) => network::subnets(),
@@ -105,16 +129,16 @@ pub async fn answer(
             users::share(&server.objects, None, &name.join("/"), request).await
         }
         (Method::POST, ["containers", namespace]) => {
-            let (scope, body) = (Scope { server, caller, namespace }, read(request).await?);
-            let written = scope.create(body, &Options::of(&query)).await?;
+            let containers = ContainerApi { server, caller, namespace };
+            let written = containers.create(read(request).await?, &Options::of(&query)).await?;
             Ok(http::with_warnings(http::json(201, &written.object.0), &written.warnings))
         }
         (Method::GET, ["containers", namespace, name]) => {
-            Ok(http::json(200, &Scope { server, caller, namespace }.inspect(name).await?))
+            Ok(http::json(200, &ContainerApi { server, caller, namespace }.inspect(name).await?))
         }
         (Method::POST, ["containers", namespace, name, "rename"]) => {
-            let scope = Scope { server, caller, namespace };
-            Ok(http::json(200, &scope.rename(name, query.get("name").unwrap_or("")).await?.object.0))
+            let containers = ContainerApi { server, caller, namespace };
+            Ok(http::json(200, &containers.rename(name, query.get("name").unwrap_or("")).await?.object.0))
         }
         (Method::GET, ["containers", namespace, name, "usage"]) => {
             containers::usage(&server.access, namespace, name, query.get("container")).await
@@ -204,7 +228,7 @@ pub async fn answer(
             let why = format!(
                 "this machine is already a member of a cluster, as \"{}\". To leave it, run 'skein node \
                  reset', which deletes this node's copy of the cluster state (save it first with 'skein \
-                 cluster backup FILE')",
+                 snapshot save FILE')",
                 cluster.name()
             );
             http::refuse(request, ApiError::BadRequest(why)).await

@@ -22,12 +22,12 @@ use futures_util::{StreamExt, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 
+pub use super::operations::needs_new_agent;
 use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
 use super::{CommandError, cp, exec, logs, pods, resources, volume};
 use crate::client::{Client, ClientError, escape};
 use crate::output;
 pub use commit::{Commit, diff};
-pub use container::labels::of as labels;
 pub use inspect::{Inspect, show};
 pub use list::Ps;
 pub use prune::{Prune, System};
@@ -282,21 +282,6 @@ impl Named {
         }
         output::print(&text);
         Ok(())
-    }
-}
-
-/// An agent of an earlier release lacks some routes.
-pub fn needs_new_agent(error: ClientError) -> CommandError {
-    match error {
-        ClientError::Api { code: 404, ref message, .. }
-            if *message == api::errors::ApiError::NoSuchPath.to_string() =>
-        {
-            CommandError::Remote(
-                "the agent is older than this command: upgrade its node, or use that node's own 'skein'"
-                    .into(),
-            )
-        }
-        error => error.into(),
     }
 }
 

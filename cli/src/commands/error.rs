@@ -35,6 +35,8 @@ pub enum CommandError {
     /// The command stopped part of the way, or failed for some of its objects.
     #[error("{0}")]
     Incomplete(String),
+    #[error("the agent is older than this command: upgrade its node, or use that node's own 'skein'")]
+    OlderAgent,
     #[error("{name} is not ready: {NODE_HINT}")]
     NodeNotReady { name: String },
     #[error("{name} is not a node of this cluster: {NODE_HINT}")]

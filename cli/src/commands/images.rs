@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::{CommandError, resources};
 use crate::client::{Client, ClientError, escape};
 use crate::output;
-pub use container::image::{HAVE_PODS, short_name};
+pub use container::image::short_name;
 use container::image::{familiar, familiar_name};
 pub use inspect::{History, Inspect, described_by};
 pub use list::{Images, titled};

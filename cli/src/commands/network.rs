@@ -1,6 +1,6 @@
 //! `skein network`: Docker-style commands for networks, and a check of every node's kernel network state.
 //!
-//! Formats networks as Docker does. The agent allocates their subnets.
+//! Parses and prints. The operations are in `agent::docker`.
 
 use std::process::ExitCode;
 
@@ -12,9 +12,10 @@ use container::labels;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::operations::{call, filter_query, report};
 use super::template::Template;
-use super::{CommandError, pods, resources};
-use crate::client::Client;
+use super::{CommandError, pods};
+use crate::client::{Client, escape};
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -145,31 +146,33 @@ impl Network {
                 list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
             }
             Network::Inspect { names, format } => {
-                let (all, pods) =
-                    (resources::all(client, "networks").await?, resources::all(client, "pods").await?);
-                let found =
-                    names.iter().map(|name| Ok(container::network::inspect(find(&all, name)?, &pods)));
-                let found = found.collect::<Result<Vec<Value>, CommandError>>()?;
+                let mut found = Vec::new();
+                for name in &names {
+                    found.push(request(client, Method::GET, "networks/inspect", name).await?);
+                }
                 match format.filter(|format| format != "json") {
                     Some(format) => fill(&format, &found)?,
                     None => output::raw(&output::json(&json!(found))),
                 }
             }
             Network::Rm { names, force } => {
-                let (all, mut code) = (resources::all(client, "networks").await?, ExitCode::SUCCESS);
-                for name in names.iter().filter(|name| !force || find(&all, name).is_ok()) {
-                    if let Err(error) =
-                        async { resources::remove(client, "networks", find(&all, name)?.name()).await }.await
-                    {
-                        output::error(&error);
-                        code = ExitCode::FAILURE;
+                let mut code = ExitCode::SUCCESS;
+                for name in &names {
+                    match request(client, Method::DELETE, "networks", name).await {
+                        Ok(removed) => println!("{}", removed["Name"].as_str().unwrap_or(name)),
+                        Err(CommandError::NotFound(_)) if force => {}
+                        Err(error) => {
+                            output::error(&error);
+                            code = ExitCode::FAILURE;
+                        }
                     }
                 }
                 return Ok(code);
             }
             Network::Prune { force } => {
                 if force || output::is_confirmed("This will remove all unused networks.")? {
-                    prune(client).await?;
+                    let pruned = call(client, Method::POST, "prune/networks", None).await?;
+                    report(pruned, None, |name: &String| println!("{name}"))?;
                 }
             }
             Network::Check => return check(client).await,
@@ -185,12 +188,8 @@ impl Create {
             "Name": self.name, "Driver": self.driver, "Internal": self.internal, "EnableIPv6": self.ipv6, "VNI": self.vni,
             "IPAM": {"Config": [config]}, "Labels": labels::parse(&self.label), "Options": labels::parse(&self.opt),
         });
-        let (network, warnings) = container::network::create(request).map_err(CommandError::Usage)?;
-        warnings.iter().for_each(|warning| output::warn(warning));
-        let body = network.0.to_string();
-        let path = format!("{}?fieldValidation=Strict", resources::kind("networks")?.path(None));
-        let made =
-            Object(client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value);
+        let made = Object(call(client, Method::POST, "networks", Some(request)).await?);
+
         if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
             let (machines, each) = (range.machines(), (1 << (32 - range.block_size)) - 3);
             output::warn(&format!(
@@ -203,8 +202,14 @@ impl Create {
     }
 }
 
-fn find<'a>(all: &'a [Object], word: &str) -> Result<&'a Object, CommandError> {
-    container::network::find(all, word).map_err(CommandError::NotFound)
+/// Sends a request about the network with this name or ID.
+async fn request(client: &Client, method: Method, route: &str, word: &str) -> Result<Value, CommandError> {
+    match call(client, method, &format!("{route}?name={}", escape(word)), None).await {
+        Err(CommandError::Client(error)) if error.code() == Some(404) => {
+            Err(CommandError::NotFound(container::network::not_found(word)))
+        }
+        response => response,
+    }
 }
 
 /// Asks the agent to connect or disconnect a container.
@@ -218,22 +223,17 @@ async fn rewire(client: &Client, member: Member, verb: &str, settings: Value) ->
 }
 
 async fn list(client: &Client, filters: &[String], format: Option<String>) -> Result<(), CommandError> {
-    let mut all = resources::all(client, "networks").await?;
-    for filter in filters {
-        match filter.splitn(3, '=').collect::<Vec<_>>()[..] {
-            ["name", part] => all.retain(|network| format!("^{}$", network.name()).contains(part)),
-            ["label", key] => all.retain(|network| labels::of(&network.0).contains_key(key)),
-            ["label", key, value] => {
-                all.retain(|network| labels::of(&network.0).get(key).is_some_and(|found| found == value))
-            }
-            _ => return Err(CommandError::Usage(format!("invalid --filter {filter:?}: use name or label"))),
-        }
-    }
-    let rows = all.iter().map(|network| {
-        let (id, vni) = (format!("{:.12}", pods::id(&network.0)), network.int("/spec/vni").to_string());
-        [&id, network.name(), "overlay", "cluster", network.text("/spec/cidr"), &vni]
-            .map(String::from)
-            .to_vec()
+    let route = format!("networks?{}", filter_query(filters));
+    let networks: Vec<Value> = call(client, Method::GET, &route, None).await?;
+
+    let rows = networks.into_iter().map(Object).map(|network| {
+        let mut row = vec![format!("{:.12}", network.text("/Id"))];
+        row.extend(
+            ["/Name", "/Driver", "/Scope", "/IPAM/Config/0/Subnet"]
+                .map(|field| network.text(field).to_string()),
+        );
+        row.push(network.int("/VNI").to_string());
+        row
     });
     let Some(format) = format else {
         let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "VNI"].map(String::from);
@@ -247,17 +247,6 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
 fn fill(format: &str, all: &[Value]) -> Result<(), CommandError> {
     let template = Template::parse(if format == "json" { "{{json .}}" } else { format })?;
     all.iter().try_for_each(|one| template.fill(one).map(|line| println!("{line}")))
-}
-
-/// The agent determines which networks are in use.
-async fn prune(client: &Client) -> Result<(), CommandError> {
-    for network in resources::all(client, "networks").await? {
-        match resources::remove(client, "networks", network.name()).await {
-            Err(CommandError::Client(error)) if error.code() == Some(403) => {}
-            done => done?,
-        }
-    }
-    Ok(())
 }
 
 async fn check(client: &Client) -> Result<ExitCode, CommandError> {

@@ -14,9 +14,9 @@ use api::typed::{
 use clap::{Args, Subcommand};
 use container::stack::{SERVICE, STACK, check_name};
 use hyper::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{CommandError, Scope, if_allowed, pods, resources};
+use super::{CommandError, Scope, if_allowed, operations, pods, resources};
 use crate::client::{Client, ClientError};
 use crate::output;
 
@@ -229,11 +229,24 @@ impl Deployed<'_> {
     async fn delete_networks(self, networks: &[Object]) -> Result<(), CommandError> {
         for network in networks {
             self.until_left(network.name()).await?;
-            if let Err(error) = self.delete(network).await {
+            if let Err(error) = self.delete_network(network).await {
                 output::warn(&format!("network {} is kept: {error}", network.name()));
             }
         }
         Ok(())
+    }
+
+    async fn delete_network(self, network: &Object) -> Result<(), CommandError> {
+        // By its ID, which spares a newer network with the same name.
+        let route = format!("networks?name={}", pods::id(&network.0));
+        match operations::call::<Value>(self.client, Method::DELETE, &route, None).await {
+            Ok(_) | Err(CommandError::Client(ClientError::Api { code: 404, .. })) => {
+                println!("{} deleted", resources::title(Network::KIND, network.name()));
+                Ok(())
+            }
+            Err(CommandError::OlderAgent) => self.delete(network).await,
+            Err(error) => Err(error),
+        }
     }
 
     async fn rm(self) -> Result<(), CommandError> {

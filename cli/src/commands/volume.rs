@@ -1,29 +1,22 @@
 //! `skein volume`: Docker-style volumes, implemented as PersistentVolumeClaims.
 //!
-//! Sets the defaults of new volumes and finds unused ones. Claims that were created in other ways are never pruned.
+//! Parses and prints. The operations are in `agent::docker`.
 
 pub mod moves;
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use api::Object;
-use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME};
-use api::kinds::KINDS;
+use agent::docker::PrunedVolumes;
+use api::{Object, containers};
 use clap::Subcommand;
 use hyper::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::containers::{labels, names, outcome, show};
-use super::{CommandError, images, resources};
-use crate::client::{Client, ClientError};
+use super::containers::{names, outcome, show};
+use super::operations::{call, filter_query, report};
+use super::{CommandError, images};
+use crate::client::{Client, escape};
 use crate::output;
-use container::filters::{Filters, has_label, is_named};
 
 const TABLE: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
-/// How often to poll for a claim's removal, and the interval.
-const POLLS: usize = 250;
-const PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Subcommand)]
 pub enum Volume {
@@ -106,144 +99,36 @@ pub enum Volume {
     },
 }
 
-fn claims(namespace: &str) -> Result<String, CommandError> {
-    Ok(resources::kind("persistentvolumeclaims")?.path(Some(namespace)))
-}
-
-fn path(namespace: &str, name: &str) -> Result<String, CommandError> {
-    Ok(format!("{}/{}", claims(namespace)?, names::of_object(name).map_err(CommandError::Usage)?))
-}
-
-/// Creates a volume unless one with this name exists.
-async fn make(
+/// Sends a request about one volume. The route has the name of its claim, which is what roles refer to.
+async fn request(
     client: &Client,
+    method: Method,
     namespace: &str,
     name: &str,
-    sort: &str,
-    labels: &[String],
-    options: &api::nfs::DriverOptions,
-) -> Result<(), CommandError> {
-    let mut claim = containers::claim(&names::of_object(name).map_err(CommandError::Usage)?, sort);
-    container::labels::store(&mut claim, container::labels::parse(labels));
-    claim.set_annotation(NAME, name);
-    api::nfs::request(&mut claim, options).map_err(CommandError::Usage)?;
-    match client.ask(Method::POST, &claims(namespace)?, "application/json", claim.to_vec()).await {
-        Err(error) if error.code() != Some(409) => Err(error.into()),
-        Err(_) if !options.is_empty() => {
-            api::nfs::check_existing(name, &found(client, namespace, name).await?, options)
-                .map_err(CommandError::Conflict)
-        }
-        _ => Ok(()),
-    }
-}
-
-async fn found(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
-    match client.get(&path(namespace, name)?).await {
-        Err(error) if error.code() == Some(404) => {
-            let message = format!("no such volume: {name}; list volumes with 'skein volume ls'");
-            Err(ClientError::Api { code: 404, message, object: None }.into())
-        }
-        claim => Ok(claim?),
+) -> Result<Value, CommandError> {
+    let claim = names::of_object(name).map_err(CommandError::Usage)?;
+    match call(client, method, &format!("volumes/{}/{claim}", escape(namespace)), None).await {
+        Err(CommandError::Client(error)) if error.code() == Some(404) => Err(CommandError::NotFound(
+            format!("no such volume: {name}; list volumes with 'skein volume ls'"),
+        )),
+        response => response,
     }
 }
 
 /// Fetches a volume, in Docker's format.
 pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
-    described(client, &found(client, namespace, name).await?).await
-}
-
-async fn described(client: &Client, claim: &Value) -> Result<Value, CommandError> {
-    let volume = match claim["spec"]["volumeName"].as_str() {
-        Some(name) => client
-            .get(&resources::path(resources::kind("persistentvolumes")?, "", name))
-            .await
-            .unwrap_or_default(),
-        None => Value::Null,
-    };
-    let (mut described, volume) = (container::inspect::volume(claim, &volume), Object(volume));
-    if let Some(node) = volume.annotation(agent::volumes::MOVING_TO) {
-        let phase = volume.annotation(agent::volumes::MOVE_PHASE);
-        described["Status"] = serde_json::json!({"MovingTo": node, "Phase": phase});
-    }
-    Ok(described)
-}
-
-/// Maps each claim that a pod or workload references to one of its users.
-struct Users(BTreeMap<String, String>);
-
-impl Users {
-    async fn of(client: &Client, namespace: &str) -> Result<Users, CommandError> {
-        let mut users = BTreeMap::new();
-        for kind in KINDS.iter().filter(|kind| images::HAVE_PODS.contains(&kind.kind)) {
-            for object in
-                super::resources::list_if_served(client, &kind.path(Some(namespace))).await?["items"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-            {
-                let what = if super::pods::is_container(object) { "container" } else { kind.singular };
-                for claim in container::inspect::claims(object) {
-                    users.entry(claim.into()).or_insert_with(|| format!("{what} {}", names::shown(object)));
-                }
-            }
-        }
-        Ok(Users(users))
-    }
-
-    fn one(&self, claim: &Value) -> Option<&String> {
-        self.0.get(claim["metadata"]["name"].as_str()?)
-    }
-
-    /// A claim that was created in another way may be reused, as by a StatefulSet.
-    fn is_dangling(&self, claim: &Value) -> bool {
-        claim["metadata"]["annotations"][VOLUME].is_string() && self.one(claim).is_none()
-    }
-}
-
-async fn listed(client: &Client, namespace: &str, filters: &[String]) -> Result<Vec<Value>, CommandError> {
-    let filters = Filters::parse(filters, &["name", "label", "dangling"]).map_err(CommandError::Usage)?;
-    let mut all = client.get(&claims(namespace)?).await?["items"].as_array().cloned().unwrap_or_default();
-    let users = Users::of(client, namespace).await?;
-    all.retain(|claim| {
-        filters.hold(|field, wanted| match field {
-            "name" => is_named(names::shown(claim), wanted),
-            "label" => has_label(&labels(claim), wanted),
-            _ if users.is_dangling(claim) => matches!(wanted, "true" | "1"),
-            _ => matches!(wanted, "false" | "0"),
-        })
-    });
-    Ok(all)
-}
-
-/// Removes a volume that nothing uses, and waits until its name is free.
-async fn remove(client: &Client, namespace: &str, name: &str, users: &Users) -> Result<(), CommandError> {
-    let (claim, path) = (found(client, namespace, name).await?, path(namespace, name)?);
-    if let Some(user) = users.one(&claim) {
-        return Err(CommandError::Conflict(format!(
-            "volume {name} is in use by {user}: remove that before the volume"
-        )));
-    }
-    client.ask(Method::DELETE, &path, "application/json", Vec::new()).await?;
-    for _ in 0..POLLS {
-        if !client.get(&path).await.is_ok_and(|now| now["metadata"]["uid"] == claim["metadata"]["uid"]) {
-            break;
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-    Ok(())
+    request(client, Method::GET, namespace, name).await
 }
 
 /// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
 pub async fn remove_anonymous(client: &Client, namespace: &str, pod: &Object) -> Result<(), CommandError> {
-    let names: Vec<&str> = containers::anonymous_claims(pod).collect();
-    if names.is_empty() {
-        return Ok(());
-    }
-    let users = Users::of(client, namespace).await?;
-    for name in names.into_iter().filter(|name| !users.0.contains_key(*name)) {
-        match remove(client, namespace, name, &users).await {
-            Err(CommandError::Client(error)) if error.code() == Some(404) => {}
-            removed => removed?,
+    for name in containers::anonymous_claims(pod) {
+        match request(client, Method::DELETE, namespace, name).await {
+            Ok(_) | Err(CommandError::NotFound(_)) => {}
+            Err(CommandError::Client(error)) if error.code() == Some(409) => {}
+            // The exit code of `run --rm` must stay that of the container.
+            Err(error @ CommandError::OlderAgent) => output::warn(&format!("volume {name} is kept: {error}")),
+            Err(error) => return Err(error),
         }
     }
     Ok(())
@@ -255,18 +140,11 @@ pub async fn prune(
     all: bool,
     filters: &[String],
 ) -> Result<(), CommandError> {
-    let (claims, users) = (listed(client, namespace, filters).await?, Users::of(client, namespace).await?);
-    let unused = claims.iter().filter(|claim| users.is_dangling(claim));
-    let (going, named): (Vec<_>, Vec<_>) =
-        unused.partition(|claim| all || claim["metadata"]["annotations"][VOLUME] == ANONYMOUS);
-    if !going.is_empty() {
-        println!("Deleted Volumes:");
-    }
-    for claim in going {
-        remove(client, namespace, names::shown(claim), &users).await?;
-        println!("{}", names::shown(claim));
-    }
-    if !named.is_empty() {
+    let route = format!("prune/volumes/{}?all={all}&{}", escape(namespace), filter_query(filters));
+    let pruned: PrunedVolumes = call(client, Method::POST, &route, None).await?;
+
+    report(pruned.volumes, Some("Deleted Volumes:"), |name| println!("{name}"))?;
+    if pruned.kept_named > 0 {
         eprintln!("Unused named volumes were kept: remove them with 'skein volume prune --all'");
     }
     Ok(())
@@ -276,21 +154,27 @@ impl Volume {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         match self {
             Volume::Create { name, label, opt, namespace, .. } => {
-                let sort = if name.is_some() { NAMED } else { ANONYMOUS };
-                let name =
-                    name.unwrap_or_else(|| api::names::generate("volume-", ::agent::clock::random_u64()));
-                make(client, &namespace, &name, sort, &label, &api::nfs::driver_options(&opt)).await?;
-                println!("{name}");
+                if let Some(name) = &name {
+                    // The agent would take an empty name for none.
+                    names::of_object(name).map_err(CommandError::Usage)?;
+                }
+                let labels = container::labels::parse(&label);
+                let body =
+                    json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
+
+                let route = format!("volumes/{}", escape(&namespace));
+                let created: Value = call(client, Method::POST, &route, Some(body)).await?;
+                println!("{}", created["Name"].as_str().unwrap_or(""));
             }
             Volume::Ls { quiet, filter, format, namespace } => {
-                let mut rows = Vec::new();
-                for claim in listed(client, &namespace, &filter).await? {
-                    let mut row = described(client, &claim).await?;
+                let route = format!("volumes/{}?{}", escape(&namespace), filter_query(&filter));
+                let mut rows: Vec<Value> = call(client, Method::GET, &route, None).await?;
+
+                for row in &mut rows {
                     if let (None, Some(target)) = (&format, row["Status"]["MovingTo"].as_str()) {
                         row["Node"] =
                             format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
                     }
-                    rows.push(row);
                 }
                 let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
                 output::print(&images::titled(format, TABLE, &rows, &[("NAME", "VOLUME NAME")])?);
@@ -302,12 +186,12 @@ impl Volume {
             Volume::Restore(command) => command.run(client).await?,
             Volume::Move(command) => command.run(client).await?,
             Volume::Rm { names, force, namespace } => {
-                let (users, mut failures) = (Users::of(client, &namespace).await?, Vec::new());
+                let mut failures = Vec::new();
                 for name in names {
-                    match remove(client, &namespace, &name, &users).await {
-                        Err(CommandError::Client(error)) if force && error.code() == Some(404) => {}
+                    match request(client, Method::DELETE, &namespace, &name).await {
+                        Err(CommandError::NotFound(_)) if force => {}
                         Err(error) => failures.push(error),
-                        Ok(()) => println!("{name}"),
+                        Ok(_) => println!("{name}"),
                     }
                 }
                 outcome(failures)?;

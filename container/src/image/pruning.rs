@@ -16,18 +16,6 @@ pub fn add_used(object: &Object, used: &mut BTreeSet<String>) {
     used.extend(containers::image(object).map(|digest| format!("@{digest}")));
 }
 
-/// Kinds whose objects reference images.
-pub const HAVE_PODS: [&str; 8] = [
-    "Pod",
-    "Deployment",
-    "ReplicaSet",
-    "ReplicationController",
-    "StatefulSet",
-    "DaemonSet",
-    "Job",
-    "CronJob",
-];
-
 /// Collects the `image` of every container anywhere in a document.
 fn named_in(value: &Value, found: &mut BTreeSet<String>) {
     match value {
@@ -44,8 +32,8 @@ fn named_in(value: &Value, found: &mut BTreeSet<String>) {
     }
 }
 
-/// The images to remove, and the bytes that only they need.
-pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>, all: bool) -> (Vec<&'a Value>, i64) {
+/// The records that may be pruned.
+pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value> {
     let digests: BTreeSet<&str> = used.iter().filter_map(|name| Some(name.split_once('@')?.1)).collect();
     // Only users delete what they pushed under a tag. Its referrers, such as signatures, are kept with it.
     let is_pushed = |image: &Value| {
@@ -61,8 +49,13 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>, all: bool) -> (V
             || is_pushed(image)
             || pushed.contains(text(image, "/spec/subject"))
     };
+    images.iter().filter(|image| !is_used(image)).collect()
+}
+
+/// The size of the blobs that only the records with the `removed` references have.
+pub fn reclaimed_bytes<'a>(images: &'a [Value], removed: &BTreeSet<&str>) -> i64 {
     let (gone, kept): (Vec<&Value>, Vec<&Value>) =
-        images.iter().partition(|image| (all || is_dangling(image)) && !is_used(image));
+        images.iter().partition(|image| removed.contains(text(image, "/spec/reference")));
     let blobs = |image: &&'a Value| {
         let blobs = image["spec"]["blobs"].as_array().into_iter().flatten();
         blobs
@@ -73,7 +66,7 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>, all: bool) -> (V
     for (digest, _) in kept.iter().flat_map(blobs) {
         freed.remove(digest);
     }
-    (gone, freed.values().sum())
+    freed.values().sum()
 }
 
 #[cfg(test)]
@@ -103,7 +96,10 @@ mod tests {
         let template = json!({"spec": {"containers": [{"image": "web:1"}], "initContainers": [{"image": format!("fixed@{digest}")}]}});
         named_in(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
         let names = |all| {
-            let (gone, freed) = unused(&images, &used, all);
+            let mut gone = unused(&images, &used);
+            gone.retain(|image| all || is_dangling(image));
+            let freed =
+                reclaimed_bytes(&images, &gone.iter().map(|image| text(image, "/spec/reference")).collect());
             (gone.iter().map(|image| text(image, "/spec/digest")).collect::<Vec<_>>(), freed)
         };
         assert_eq!(names(false), (vec!["sha256:cc"], 4000));

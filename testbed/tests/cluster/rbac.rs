@@ -150,6 +150,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
                 "usage" | "changes" => is_get,
+                "x" if path.starts_with("/skein/v1/volumes/") => is_get || method == "DELETE",
+                _ if path.starts_with("/skein/v1/volumes/") => is_get || is_post,
                 _ if path.contains("/deleted-pods/") || path.contains("/container-events") => is_get,
                 "x" if path.contains("/containers/") => is_get,
                 _ => is_post && last != "commit",

@@ -11,7 +11,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("access", &["access"]),
     ("objects", &["webhooks", "objects", "controllers"]),
     ("node", &["node", "backups", "doctor", "monitor", "drills"]),
-    ("server", &["server"]),
+    ("server", &["docker", "server"]),
     ("start", &["start", "fuzzing"]),
 ];
 

@@ -391,6 +391,13 @@ async fn record(
 
 /// Records an image under a further name.
 pub async fn tag(store: &Store, image: &Object, reference: &str) -> Result<Object, ImageError> {
+    let (key, tagged) = with_name(image, reference);
+    store.transact(TransactionBuilder::new().put(&key, tagged.to_vec()).build(), None).await?;
+    Ok(tagged)
+}
+
+/// The key and the record of another name for an image.
+pub fn with_name(image: &Object, reference: &str) -> (String, Object) {
     let [name, _] = object_names(reference);
     let key = keys::object(images(), "", &name);
     let mut tagged = image.clone().without_resource_version();
@@ -398,6 +405,5 @@ pub async fn tag(store: &Store, image: &Object, reference: &str) -> Result<Objec
         "name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed()),
     }));
     Image::edit(&mut tagged).spec().reference().set(reference);
-    store.transact(TransactionBuilder::new().put(&key, tagged.to_vec()).build(), None).await?;
-    Ok(tagged)
+    (key, tagged)
 }

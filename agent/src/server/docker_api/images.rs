@@ -1,13 +1,9 @@
-//! Docker's routes for images. They act on the cluster's images, through the handlers of skein's own API.
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+//! Docker's routes for images. They act on the cluster's images. Transfers use the handlers of skein's own API.
 
 use ::images::registry::Key;
 use api::Object;
 use api::errors::ApiError;
-use api::kinds::KINDS;
-use api::typed::Image;
+use api::skein_v1::RemovedImage;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use container::image;
@@ -17,14 +13,10 @@ use hyper::body::{Frame, Incoming};
 use raft_store::View;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, Outcome, empty, invalid, no_route, ok, unsupported};
-use crate::clock;
-use crate::objects::guards;
+use super::{Call, Failure, Outcome, completed, empty, invalid, no_route, ok, unsupported};
+use crate::docker;
 use crate::server::http::{self, Answer, Reply};
 use crate::server::skein_api::images as own;
-
-/// How long a list waits for an image's configuration, which another node may hold.
-const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Clients recognize a missing image by these words.
 fn failure(error: ApiError) -> Failure {
@@ -35,7 +27,7 @@ fn failure(error: ApiError) -> Failure {
 }
 
 pub(super) fn one(view: &View, name: &str) -> Outcome<Object> {
-    own::one(view, name).map_err(failure)
+    docker::images::one(view, name).map_err(failure)
 }
 
 fn parsed(bytes: &[u8]) -> Value {
@@ -92,7 +84,7 @@ pub(super) fn with_tag(call: &Call, name: &str) -> String {
 pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Request<Incoming>) -> Outcome {
     let (images, objects) = (&call.server.images, &call.server.images.objects);
     let details = async |name: &[&str]| {
-        own::details(images, &call.view().await?, &name.join("/")).await.map_err(failure)
+        docker::images::details(images, &call.view().await?, &name.join("/")).await.map_err(failure)
     };
     match (method, rest) {
         ("GET", ["json"]) => list(call).await,
@@ -116,7 +108,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             Ok(http::text(200, "application/json", lines.collect::<String>().into()))
         }
         ("POST", [name @ .., "tag"]) => {
-            own::tag(objects, &name.join("/"), &with_tag(call, call.text("repo").unwrap_or("")))
+            docker::images::tag(objects, &name.join("/"), &with_tag(call, call.text("repo").unwrap_or("")))
                 .await
                 .map_err(failure)?;
             empty(201)
@@ -126,10 +118,13 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
             let progress = own::push(images, &name, keys_for(&request, &name)).await.map_err(failure)?;
             Ok(translated(progress, |line| image::transfer_messages(&line, "Pushing")))
         }
-        ("DELETE", [_, ..]) => match remove(call, &rest.join("/"), call.is_set("force")).await {
-            Err(Failure(400, why)) => Err(Failure(409, why)),
-            removed => ok(&json!(removed?)),
-        },
+        ("DELETE", [_, ..]) => {
+            match docker::images::remove(objects, &rest.join("/"), call.is_set("force")).await {
+                Ok(removed) => ok(&removal_steps(&removed).into()),
+                Err(ApiError::BadRequest(why)) => Err(Failure(409, why)),
+                Err(error) => Err(failure(error)),
+            }
+        }
         _ => Err(no_route()),
     }
 }
@@ -169,40 +164,16 @@ pub(super) async fn login(call: &Call, credentials: Value) -> Outcome {
     ok(&json!({"Status": "Login Succeeded", "IdentityToken": ""}))
 }
 
-async fn remove(call: &Call, name: &str, force: bool) -> Outcome<Vec<Value>> {
-    let removed = Object(document(own::remove(&call.server.images.objects, name, force).await).await?);
-    let untagged = removed
-        .list("/untagged")
-        .iter()
-        .filter_map(Value::as_str)
-        .map(|name| json!({"Untagged": image::familiar_name(name)}));
-    Ok(untagged.chain(removed.0["deleted"].as_str().map(|id| json!({"Deleted": id}))).collect())
-}
-
-/// The records of each image's names.
-pub(super) fn by_id(view: &View) -> BTreeMap<String, Vec<Value>> {
-    let mut all: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for record in guards::all(view, Image::KIND, None) {
-        all.entry(record.text("/spec/digest").into()).or_default().push(record.0.clone());
-    }
-    all
-}
-
-/// The newest first.
-pub(super) async fn summaries(call: &Call, view: &View) -> Vec<Value> {
-    let rows = by_id(view).into_iter().map(|(id, names)| async move {
-        let details =
-            tokio::time::timeout(CONFIG_TIMEOUT, own::details(&call.server.images, view, &id)).await;
-        image::summary(&names, &details.ok().and_then(Result::ok).unwrap_or_default().config)
-    });
-    let mut rows = futures_util::future::join_all(rows).await;
-    rows.sort_by_key(|row| std::cmp::Reverse(row["Created"].as_i64()));
-    rows
+/// Docker's report of a removal.
+fn removal_steps(removed: &RemovedImage) -> Vec<Value> {
+    let untagged = removed.untagged.iter().map(|name| json!({"Untagged": image::familiar_name(name)}));
+    let deleted = removed.deleted.iter().map(|id| json!({"Deleted": id}));
+    untagged.chain(deleted).collect()
 }
 
 async fn list(call: &Call) -> Outcome {
     let wanted = call.filters(&["dangling", "label", "reference"])?;
-    let mut rows = summaries(call, &call.view().await?).await;
+    let mut rows = docker::images::summaries(&call.server.images, &call.view().await?).await;
     // As in Docker, a row then has only the matching names.
     for row in rows.iter_mut().filter(|_| wanted.has("reference")) {
         let matches = |name: &Value| {
@@ -218,31 +189,11 @@ async fn list(call: &Call) -> Outcome {
     ok(&json!(rows))
 }
 
-/// Images that a pod or workload on any node refers to are kept.
 async fn prune(call: &Call) -> Outcome {
-    let (wanted, view) = (call.filters(&["dangling", "label", "label!", "until"])?, call.view().await?);
-    let mut used = BTreeSet::new();
-    for kind in KINDS.iter().filter(|kind| image::HAVE_PODS.contains(&kind.kind)) {
-        guards::all(&view, kind, None).iter().for_each(|object| image::add_used(object, &mut used));
-    }
-    let (records, rows) =
-        (by_id(&view).into_values().flatten().collect::<Vec<_>>(), summaries(call, &view).await);
-    let is_all = wanted.values("dangling").any(|value| matches!(value, "false" | "0"));
-    let (mut removed, mut freed) = (Vec::new(), 0);
-    for record in image::unused(&records, &used, is_all).0 {
-        // Without its labels, a filter cannot tell whether to spare it.
-        let labels = rows
-            .iter()
-            .find(|row| row["Id"] == record["spec"]["digest"])
-            .and_then(|row| row["Labels"].as_object());
-        if labels.is_some_and(|labels| wanted.allow_pruning(labels, record, clock::agreed())) {
-            let steps = remove(call, record["spec"]["reference"].as_str().unwrap_or(""), false).await?;
-            freed += record["spec"]["size"]
-                .as_u64()
-                .filter(|_| steps.iter().any(|step| step["Deleted"].is_string()))
-                .unwrap_or(0);
-            removed.extend(steps);
-        }
-    }
-    ok(&json!({"ImagesDeleted": removed, "SpaceReclaimed": freed}))
+    let filters = call.filters(&["dangling", "label", "label!", "until"])?;
+    let include_tagged = filters.values("dangling").any(|value| matches!(value, "false" | "0"));
+
+    let pruned = docker::images::prune(call.context(), &call.server.images, &filters, include_tagged).await?;
+    let steps: Vec<Value> = completed(pruned.images)?.iter().flat_map(removal_steps).collect();
+    ok(&json!({"ImagesDeleted": steps, "SpaceReclaimed": pruned.reclaimed_bytes}))
 }

@@ -6,13 +6,12 @@ use api::containers::{self, ATTACHED, REMOVE, names};
 use api::errors::ApiError;
 use api::typed::Pod;
 use container::events::Filter;
+use container::filters;
 use container::progress::{Status, cannot_run, is_current, status_of};
-use container::{filters, labels};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use super::{Call, Failure, NAMESPACE, Outcome, empty, images, invalid, networks, ok, target, volumes};
-use crate::clock;
+use super::{Call, Failure, NAMESPACE, Outcome, completed, empty, images, invalid, networks, ok, target};
 use crate::node::images::find;
 use crate::objects::container_requests::{Action, signal, submit};
 use crate::objects::delete::DeleteOptions;
@@ -22,6 +21,7 @@ use crate::server::skein_api::containers::events::Selection;
 use crate::server::skein_api::containers::send;
 use crate::server::skein_api::new_containers::Options;
 use crate::store::shared_object;
+use crate::{clock, docker};
 
 /// Stands for a timeout of -1.
 const FOREVER: u64 = 365 * 24 * 3600;
@@ -62,7 +62,7 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
     }
     let (name, platform, node) = (call.text("name"), call.text("platform"), Some(call.node()));
     let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
-    let written = call.scope().create(request, &options).await?;
+    let written = call.container_api().create(request, &options).await?;
     let pod = &written.object;
     let prepared = until(call, pod, |now, status| match status {
         Status::Blocked(why) => Some(Err(why)),
@@ -184,25 +184,15 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    for name in containers::anonymous_claims(pod).filter(|_| with_volumes || containers::is(pod, REMOVE)) {
-        match volumes::remove(call, name).await {
-            Ok(()) | Err(Failure(404 | 409, _)) => {}
-            Err(failure) => return Err(failure),
-        }
+    if with_volumes || containers::is(pod, REMOVE) {
+        docker::volumes::remove_anonymous(call.context(), pod).await?;
     }
     Ok(())
 }
 
 pub(super) async fn prune(call: &Call) -> Outcome {
-    let (wanted, mut removed) = (call.filters(&filters::OF_PRUNE)?, Vec::new());
-    for pod in call.containers(&call.view().await?) {
-        let is_over = matches!(status_of(&pod.0), Status::Ended(_) | Status::Created);
-        if is_over && wanted.allow_pruning(&labels::of(&pod.0), &pod.0, clock::wall()) {
-            remove(call, &pod, false, false).await?;
-            removed.push(containers::id(&pod.0));
-        }
-    }
-    ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": 0}))
+    let pruned = docker::containers::prune(call.context(), &call.filters(&filters::OF_PRUNE)?).await?;
+    ok(&json!({"ContainersDeleted": completed(pruned)?, "SpaceReclaimed": 0}))
 }
 
 /// Sends the headers at once: clients wait for them before they start the container.

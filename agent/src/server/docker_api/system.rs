@@ -1,9 +1,11 @@
 //! Docker's routes about the daemon as a whole: its version, totals and events.
 
+use container::filters::Filters;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
-use super::{Call, NAMESPACE, Outcome, VERSION, VERSIONS, containers, images, invalid, ok, volumes};
+use super::{Call, NAMESPACE, Outcome, VERSION, VERSIONS, containers, invalid, ok};
+use crate::docker::{images, volumes};
 use crate::server::http::{self, Answer};
 use crate::server::skein_api::containers::events::{self, Selection};
 
@@ -78,10 +80,10 @@ pub(super) fn events(call: &Call) -> Outcome {
 /// The sizes of containers and volumes are not measured, which Docker's clients show as unknown or zero.
 pub(super) async fn disk_usage(call: &Call) -> Outcome {
     let view = call.view().await?;
-    let images = images::summaries(call, &view).await;
+    let images = images::summaries(&call.server.images, &view).await;
     let containers: Value =
         containers::summaries(call, &view).await.into_iter().map(|(row, _)| row).collect();
-    let volumes = volumes::own(call, &view).into_iter().map(|(_, mut volume)| {
+    let volumes = volumes::list(call.context(), &view, &Filters::default()).into_iter().map(|mut volume| {
         volume["UsageData"] = json!({"Size": -1, "RefCount": -1});
         volume
     });

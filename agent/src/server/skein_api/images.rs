@@ -7,13 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::images::registry::{Key, PLACES, Registry, RegistryError};
-use ::images::{Digest, Manifest, Saved};
+use ::images::{Digest, Saved};
 use api::errors::ApiError;
 use api::reference::OWN_REGISTRY;
-use api::skein_v1::{
-    ImageDetails, LoadedImages, Mirrors, PulledImage, PushedImage, RemovedImage, TransferEvent,
-};
-use api::{Object, containers};
+use api::skein_v1::{LoadedImages, Mirrors, PulledImage, PushedImage, TransferEvent};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -27,15 +24,14 @@ use tokio::sync::mpsc::{self, Sender};
 use tracing::debug;
 
 use crate::clock;
-use crate::node::disks::pinned;
+use crate::docker::images::{details, image_error, remove, tag};
 use crate::node::images::progress::Progress;
 use crate::node::images::pulls::PullRequest;
-use crate::node::images::{self, ImageError, Images};
-use crate::objects::{Freshness, Objects, holds};
+use crate::node::images::{self, Images};
+use crate::objects::{Freshness, Objects};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::passwords::Passwords;
 use crate::server::path::Query;
-use crate::store::TransactionBuilder;
 
 /// Interval between a transfer's progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -53,7 +49,9 @@ pub async fn answer(
     let name = query.get("name").unwrap_or("");
     match (request.method().clone(), verb) {
         (Method::POST, []) => load(images, query.get("name").map(String::from), request).await,
-        (Method::DELETE, []) => remove(&images.objects, name, query.is_true("force")).await,
+        (Method::DELETE, []) => {
+            http::reply(200, &remove(&images.objects, name, query.is_true("force")).await?)
+        }
         (Method::GET, ["inspect"]) => {
             http::reply(200, &details(images, &newest(&images.objects).await?, name).await?)
         }
@@ -62,7 +60,9 @@ pub async fn answer(
         (Method::POST, ["login"]) => login(&images.objects, passwords, name, keys(request).await?).await,
         (Method::POST, ["pull"]) => pull(images, name, query.is_true("progress"), keys(request).await?).await,
         (Method::POST, ["push"]) => push(images, name, keys(request).await?).await,
-        (Method::POST, ["tag"]) => tag(&images.objects, query.get("from").unwrap_or(""), name).await,
+        (Method::POST, ["tag"]) => {
+            Ok(http::json(201, &tag(&images.objects, query.get("from").unwrap_or(""), name).await?.0))
+        }
         _ => Err(ApiError::NoSuchPath),
     }
 }
@@ -229,37 +229,6 @@ where
     http::stream("application/x-ndjson", body.boxed())
 }
 
-/// The record of an image, by name or ID.
-pub fn one(view: &View, name: &str) -> Result<Object, ApiError> {
-    let mut found = images::meant(view, name).map_err(image_error)?;
-    Ok(found.swap_remove(0))
-}
-
-/// Adds a name to an image.
-pub async fn tag(objects: &Objects, from: &str, name: &str) -> Reply {
-    let name = images::named(name).map_err(image_error)?.to_string();
-    let image = one(&newest(objects).await?, from)?;
-    let image = images::copies::tag(&objects.store, &image, &name).await.map_err(image_error)?;
-    Ok(http::json(201, &image.0))
-}
-
-/// The image's record, all its names, its manifest and its configuration.
-pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDetails, ApiError> {
-    let image = one(view, name)?;
-    let digest = image.text("/spec/digest").to_string();
-    let names: Vec<Value> =
-        images::meant(view, &digest).map_err(image_error)?.into_iter().map(|i| i.0).collect();
-    let digest = images::parse_digest(&digest).map_err(image_error)?;
-    let read = async |digest| images.documents(&image, [digest]).await.map_err(image_error);
-    let [manifest] = read(digest).await?;
-    let parsed =
-        Manifest::parse(&digest, &manifest).map_err(|error| ApiError::Internal(error.to_string()))?;
-    let [config] = read(parsed.config.digest).await?;
-    let [manifest, config] =
-        [manifest, config].map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap_or_default());
-    Ok(ImageDetails { image: image.0, names, manifest, config })
-}
-
 /// An archive of images, by comma-separated names or IDs.
 pub async fn save(images: &Images, names: &str) -> Reply {
     let (view, mut saved) = (newest(&images.objects).await?, BTreeMap::<Digest, Vec<String>>::new());
@@ -305,66 +274,5 @@ impl std::io::Write for ChunkWriter {
 
     fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
-    }
-}
-
-/// Removes a name, or with `force` all names of the image whose id is given. The last name of a container's image is removed
-/// only with `force`, and the image then stays without a tag.
-pub async fn remove(objects: &Objects, name: &str, force: bool) -> Reply {
-    let view = newest(objects).await?;
-    let meant = images::meant(&view, name).map_err(image_error)?;
-    let names: Vec<&str> = meant.iter().map(|image| image.text("/spec/reference")).collect();
-    if meant.len() > 1 && !force {
-        let why = format!(
-            "image {name} has several names: remove them one by one ({}), or all at once with --force",
-            names.join(", ")
-        );
-        return Err(ApiError::BadRequest(why));
-    }
-    let kind = images::images();
-    let mut plan = meant.iter().fold(TransactionBuilder::new(), |plan, image| {
-        plan.delete(&api::keys::object(kind, "", image.name()))
-    });
-    let digest = meant[0].text("/spec/digest");
-    let mut is_gone = images::meant(&view, digest).is_ok_and(|all| all.len() == meant.len());
-    let is_user = |pod: &Object| is_gone && containers::image(pod) == Some(digest);
-    if let Some(user) = holds::containers(&view).into_iter().find(is_user) {
-        let has_tag = names.iter().any(|name| !name.contains('@'));
-        if !force || !has_tag {
-            return Err(in_use(name, &user, has_tag));
-        }
-        let (key, record) = pinned::untagged(&meant[0], &clock::uuid());
-        (plan, is_gone) = (plan.put(&key, record.to_vec()), false);
-    }
-    objects.store.transact(plan.build(), None).await.map_err(crate::objects::write_error)?;
-    let untagged = names.into_iter().map(String::from).collect();
-    http::reply(
-        200,
-        &RemovedImage { removed: name.into(), untagged, deleted: is_gone.then(|| digest.into()) },
-    )
-}
-
-fn in_use(image: &str, pod: &Object, has_tag: bool) -> ApiError {
-    let name = containers::said(pod, containers::NAME).unwrap_or(pod.name());
-    let flag = if pod.namespace() == "default" { String::new() } else { format!("-n {} ", pod.namespace()) };
-    let or_untag = if has_tag { ", or use --force to remove only the tag" } else { "" };
-    ApiError::BadRequest(format!(
-        "image {image} is in use by container {name}: remove that first with 'skein rm {flag}{name}'{or_untag}"
-    ))
-}
-
-fn image_error(error: ImageError) -> ApiError {
-    match error {
-        ImageError::Archive(_)
-        | ImageError::Name { .. }
-        | ImageError::NoName
-        | ImageError::OtherPort { .. }
-        | ImageError::OfPodman { .. }
-        | ImageError::Ambiguous { .. }
-        | ImageError::NotPushed(_)
-        | ImageError::NotPulled { .. } => ApiError::BadRequest(error.to_string()),
-        ImageError::NoSuch { name } => ApiError::NotFound { resource: images::images().resource(), name },
-        ImageError::Write(error) => crate::objects::write_error(error),
-        error => ApiError::Internal(error.to_string()),
     }
 }

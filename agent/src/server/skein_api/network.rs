@@ -3,8 +3,6 @@
 //!
 //! An unreachable node counts as a difference.
 
-pub(crate) mod endpoints;
-
 use api::skein_v1::{NetworkCheck, NodeDifferences};
 use futures_util::future::join_all;
 use raft_store::Revision;

@@ -6,30 +6,28 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::containers::{self, ANONYMOUS, ATTACHED, NAME, NAMED, lifecycle, names};
+use api::containers::{self, ATTACHED, NAME, lifecycle, names};
 use api::errors::ApiError;
-use api::kinds::Kind;
 use api::patch::PatchFormat;
-use api::typed::{Namespace, Network, Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use api::{Object, keys, network};
-use container::create::{self, Translation, VolumeRequest};
-use container::{inspect, labels, lookup};
+use api::typed::{Namespace, Network, Node, PersistentVolumeClaim, Pod};
+use api::{Object, network};
+use container::create::{self, Translation};
+use container::{inspect, lookup};
 use raft_store::{View, version};
 use serde_json::{Value, json};
 
-use super::images::details;
 use crate::access::{Attributes, Caller};
 use crate::clock;
-use crate::objects::delete::DeleteOptions;
+use crate::docker::images::details;
+use crate::docker::{Context, Scope, stored, volumes};
 use crate::objects::guards::all;
-use crate::objects::{Freshness, Target, WriteOptions, Written, container_claims};
+use crate::objects::{
+    Freshness, Target, WriteOptions, Written, container_claims, holds, references, state_conflict,
+};
 use crate::server::ApiServer;
 use crate::server::docker_api::socket::DOCKERS;
 use crate::server::path::Query;
-use crate::store::shared_object;
 
-/// The field manager of the objects that are written here.
-const MANAGER: &str = "skein";
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 /// How long an inspect response waits for the image's configuration, which another node may hold.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,29 +68,25 @@ impl Options<'_> {
     }
 }
 
-/// A caller's requests in one namespace.
-pub struct Scope<'a> {
+/// A caller's requests about containers in one namespace.
+pub struct ContainerApi<'a> {
     pub server: &'a ApiServer,
     pub caller: &'a Arc<Caller>,
     pub namespace: &'a str,
 }
 
-fn stored(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
-    shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
-}
-
-impl Scope<'_> {
-    fn may(&self, verb: &str, kind: &Kind, name: &str) -> bool {
-        self.caller
-            .may(&Attributes::kind(verb, kind).named(if kind.namespaced { self.namespace } else { "" }, name))
+impl ContainerApi<'_> {
+    fn context(&self) -> Context<'_> {
+        Context {
+            objects: &self.server.objects,
+            caller: self.caller,
+            namespace: self.namespace,
+            scope: Scope::Cluster,
+        }
     }
 
     fn may_see_images(&self) -> bool {
         self.caller.may(&Attributes::resource("get", "skein.dev", "images"))
-    }
-
-    pub fn objects(&self, kind: &'static Kind) -> crate::objects::Objects {
-        self.server.objects.on_behalf_of(self.caller).managed_by(MANAGER, kind)
     }
 
     /// Creates the container's volumes, then its pod.
@@ -116,12 +110,7 @@ impl Scope<'_> {
         container_claims::claim_name(&view, self.namespace, &new.pod)?;
         let written = self.store(&view, &new).await;
         if written.as_ref().is_err_and(|error| !matches!(error, ApiError::OutcomeUnknown(_))) {
-            let kind = PersistentVolumeClaim::KIND;
-            for name in containers::anonymous_claims(&new.pod) {
-                // The first error matters more than a failed cleanup.
-                let target = Target { kind, namespace: self.namespace, name };
-                let _ = self.objects(kind).delete(target, &DeleteOptions::default()).await;
-            }
+            self.discard_anonymous_volumes(&new.pod).await;
         }
         let Written { object, warnings } = written?;
         Ok(Written { object, warnings: [new.warnings, warnings].concat() })
@@ -144,9 +133,7 @@ impl Scope<'_> {
             container: &|word| self.container(view, word),
             network: &|word| self.network(view, word),
             is_missing: &|path| is_here && !DOCKERS.contains(&path) && !Path::new(path).exists(),
-            is_shared_volume: &|name| {
-                names::of_object(name).is_ok_and(|claim| self.volume(view, &claim)["Options"].is_object())
-            },
+            is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
         let mut new = create::translate(request, &context)?;
@@ -185,7 +172,7 @@ impl Scope<'_> {
     fn container(&self, view: &View, word: &str) -> Result<Object, String> {
         let pods = all(view, Pod::KIND, Some(self.namespace));
         let found = lookup::find(pods.iter().map(|pod| &pod.0), word)?.map(|pod| Object(pod.clone()));
-        let found = found.filter(|pod| self.may("get", Pod::KIND, pod.name()));
+        let found = found.filter(|pod| self.context().may("get", Pod::KIND, pod.name()));
         found.ok_or_else(|| format!("no such container: {word}; 'skein ps -a' lists containers"))
     }
 
@@ -195,7 +182,7 @@ impl Scope<'_> {
             let namespace = stored(view, Namespace::KIND, "", self.namespace);
             return Ok(namespace.as_deref().and_then(network::named_by).unwrap_or(network::DEFAULT).into());
         }
-        if word == network::DEFAULT || !self.may("list", Network::KIND, "") {
+        if word == network::DEFAULT || !self.context().may("list", Network::KIND, "") {
             return Ok(word.into());
         }
         let networks: Vec<Object> =
@@ -204,13 +191,28 @@ impl Scope<'_> {
     }
 
     async fn store(&self, view: &View, new: &Translation) -> Result<Written, ApiError> {
+        let scope = match Pod::of(&new.pod).spec().node_name() {
+            "" => Scope::Cluster,
+            node => Scope::Node(node),
+        };
         for volume in &new.volumes {
-            self.provide(view, volume, Pod::of(&new.pod).spec().node_name()).await?;
+            volumes::provide(Context { scope, ..self.context() }, view, volume).await?;
         }
+        if !new.volumes.is_empty() {
+            // The check below reads this node's state, which must include the new claims.
+            self.context().newest().await?;
+        }
+
+        let translated_in = view;
         let complete = |pod: &mut Object, view: &View| {
+            if let Some(removed) = self.removed_dependency(new, translated_in, view) {
+                return Err(state_conflict(format!(
+                    "{removed} was removed while the container was being created: try again"
+                )));
+            }
             container_claims::claim(view, self.namespace, pod, &new.open_ports, clock::random_u64())
         };
-        let (objects, pod) = (self.objects(Pod::KIND), new.pod.0.clone().into());
+        let (objects, pod) = (self.context().writer(Pod::KIND), new.pod.0.clone().into());
         match objects.create_with(Pod::KIND, self.namespace, pod, WriteOptions::default(), complete).await {
             Err(ApiError::AlreadyExists { .. }) => {
                 Err(container_claims::name_in_use(names::shown(&new.pod.0)))
@@ -219,46 +221,41 @@ impl Scope<'_> {
         }
     }
 
-    /// Creates a volume unless it exists. An existing one must not be on another node than the container.
-    pub async fn provide(&self, view: &View, volume: &VolumeRequest, node: &str) -> Result<(), ApiError> {
-        let (kind, name) = (PersistentVolumeClaim::KIND, &volume.name);
-        let claim = names::of_object(name).map_err(ApiError::BadRequest)?;
-        if let Some(existing) = stored(view, kind, self.namespace, &claim) {
-            api::nfs::check_existing(name, &existing.0, &volume.options).map_err(ApiError::BadRequest)?;
-            return match self.volume(view, &claim)["Node"].as_str().unwrap_or("") {
-                own if own.is_empty() || node.is_empty() || own == node => Ok(()),
-                own => Err(ApiError::BadRequest(format!(
-                    "volume {name} is on node {own}: use '--node {own}' to run the container there, or run Compose on that node"
-                ))),
-            };
+    /// Names a volume, network or image of a new container that has been removed between two views.
+    fn removed_dependency(&self, new: &Translation, before: &View, now: &View) -> Option<String> {
+        for volume in &new.volumes {
+            if !volumes::find(self.context(), now, &volume.name).is_ok_and(|claim| !claim.is_deleting()) {
+                return Some(format!("volume {}", volume.name));
+            }
         }
-        if !self.may("create", kind, "") {
-            let why = format!(
-                "User {:?} cannot create the container's volume in this namespace",
-                self.caller.user.name
-            );
-            return Err(ApiError::Denied { resource: kind.resource(), name: claim, why });
+
+        for name in references::networks(Pod::KIND, &new.pod) {
+            if stored(before, Network::KIND, "", &name).is_some()
+                && stored(now, Network::KIND, "", &name).is_none()
+            {
+                return Some(format!("network {name}"));
+            }
         }
-        let mut claim = containers::claim(&claim, if volume.is_anonymous { ANONYMOUS } else { NAMED });
-        labels::store(&mut claim, labels::parse(&volume.labels));
-        claim.set_annotation(NAME, name);
-        api::nfs::request(&mut claim, &volume.options).map_err(ApiError::BadRequest)?;
-        match self.objects(kind).create(kind, self.namespace, claim.0.into(), WriteOptions::default()).await {
-            Ok(_) | Err(ApiError::AlreadyExists { .. }) => Ok(()),
-            Err(error) => Err(error),
+
+        let digest = containers::image(&new.pod)?;
+        holds::record(now, digest).is_none().then(|| format!("image {digest}"))
+    }
+
+    /// Deletes the volumes that this request has created for a container that was refused.
+    async fn discard_anonymous_volumes(&self, pod: &Object) {
+        let objects = self.context().writer(PersistentVolumeClaim::KIND);
+        for name in containers::anonymous_claims(pod) {
+            let target = Target { kind: PersistentVolumeClaim::KIND, namespace: self.namespace, name };
+            if let Ok(claim) = objects.get(target, Freshness::Linearizable).await {
+                // The first error matters more than a failed cleanup.
+                let _ = objects.delete_unused_claim(&claim, None).await;
+            }
         }
     }
 
-    /// A claim in Docker's form, or null.
-    pub fn volume(&self, view: &View, name: &str) -> Value {
-        let visible = |kind, namespace, name: &str| {
-            stored(view, kind, namespace, name).filter(|_| self.may("get", kind, name))
-        };
-        let Some(claim) = visible(PersistentVolumeClaim::KIND, self.namespace, name) else {
-            return Value::Null;
-        };
-        let bound = visible(PersistentVolume::KIND, "", claim.text("/spec/volumeName"));
-        inspect::volume(&claim.0, bound.as_ref().map_or(&Value::Null, |bound| &bound.0))
+    /// A volume in Docker's form, or null.
+    fn volume(&self, view: &View, name: &str) -> Value {
+        volumes::inspect(self.context(), view, name).unwrap_or_default()
     }
 
     /// Docker's description of the pod with this name.
@@ -290,7 +287,7 @@ impl Scope<'_> {
     /// Changes the name by which commands and DNS find a container. Its pod keeps its name.
     pub async fn rename(&self, name: &str, new_name: &str) -> Result<Written, ApiError> {
         let (objects, target) =
-            (self.objects(Pod::KIND), Target { kind: Pod::KIND, namespace: self.namespace, name });
+            (self.context().writer(Pod::KIND), Target { kind: Pod::KIND, namespace: self.namespace, name });
         let (pod, new_name) =
             (objects.get(target, Freshness::Linearizable).await?, new_name.trim_start_matches('/'));
         let refusal = match names::of_object(new_name) {

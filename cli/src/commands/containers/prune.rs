@@ -3,14 +3,13 @@
 //! Pods that belong to a workload are never removed.
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
+use container::filters::{Filters, OF_PRUNE};
+use hyper::Method;
 
-use super::{delete, labels};
-use crate::client::Client;
-use crate::commands::run::{Status, status_of};
-use crate::commands::{CommandError, images, pods, resources, volume};
+use crate::client::{Client, escape};
+use crate::commands::operations::{call, filter_query, report};
+use crate::commands::{CommandError, images, volume};
 use crate::output;
-use container::filters::{Filters, has_label};
 
 #[derive(Debug, Args)]
 pub struct Prune {
@@ -46,21 +45,15 @@ pub enum System {
 
 impl Prune {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let filters = Filters::parse(&self.filter, &["label"]).map_err(CommandError::Usage)?;
+        // A mistake is reported before the prompt.
+        Filters::parse(&self.filter, &OF_PRUNE).map_err(CommandError::Usage)?;
         if !self.force && !output::is_confirmed("This will remove all stopped containers, on all nodes.")? {
             return Ok(());
         }
-        let list = client.get(&resources::kind("pods")?.path(Some(&self.namespace))).await?;
-        let is_over = |pod: &&Value| {
-            pods::is_container(pod)
-                && matches!(status_of(pod), Status::Ended(_) | Status::Created)
-                && filters.hold(|_, wanted| has_label(&labels(pod), wanted))
-        };
-        for (index, pod) in list["items"].as_array().into_iter().flatten().filter(is_over).enumerate() {
-            delete(client, pod, false).await?;
-            println!("{}{}", if index == 0 { "Deleted Containers:\n" } else { "" }, pods::id(pod));
-        }
-        Ok(())
+
+        let route = format!("prune/containers/{}?{}", escape(&self.namespace), filter_query(&self.filter));
+        let pruned = call(client, Method::POST, &route, None).await?;
+        report(pruned, Some("Deleted Containers:"), |id: &String| println!("{id}"))
     }
 }
 

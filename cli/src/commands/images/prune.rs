@@ -1,17 +1,14 @@
 //! `skein image prune`: removes unused images.
 
-use std::collections::BTreeSet;
-
-use api::Object;
-use api::kinds::KINDS;
-use api::skein_v1::RemovedImage;
+use agent::docker::PrunedImages;
 use api::tables::bytes;
 use clap::Args;
-use container::image::{HAVE_PODS, add_used, unused};
+use hyper::Method;
 
-use super::{familiar_name, text};
-use crate::client::{Client, escape};
-use crate::commands::{CommandError, resources};
+use super::familiar_name;
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::commands::operations::{call, report};
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -31,24 +28,17 @@ impl Prune {
         if !self.force && !output::is_confirmed(&format!("This will remove {which}."))? {
             return Ok(());
         }
-        let list = client.get(&resources::kind("images")?.path(None)).await?;
-        let images = list["items"].as_array().map_or(&[][..], Vec::as_slice);
-        let mut used = BTreeSet::new();
-        for kind in KINDS.iter().filter(|kind| HAVE_PODS.contains(&kind.kind)) {
-            let objects = Object(resources::list_if_served(client, &kind.path(None)).await?);
-            objects.list("/items").iter().for_each(|one| add_used(&Object(one.clone()), &mut used));
-        }
-        let (unused, freed) = unused(images, &used, self.all);
-        for image in &unused {
-            let reference = text(image, "/spec/reference");
-            let path = format!("/skein/v1/images?name={}", escape(reference));
-            let RemovedImage { deleted, .. } = client.delete(&path).await?;
-            println!("Untagged: {}", familiar_name(reference));
-            if let Some(digest) = deleted {
+
+        let route = format!("prune/images?all={}", self.all);
+        let pruned: PrunedImages = call(client, Method::POST, &route, None).await?;
+
+        report(pruned.images, None, |image| {
+            println!("Untagged: {}", familiar_name(&image.removed));
+            if let Some(digest) = &image.deleted {
                 println!("Deleted: {digest}");
             }
-        }
-        println!("Total reclaimed space: {} per node", bytes(freed));
+        })?;
+        println!("Total reclaimed space: {} per node", bytes(pruned.reclaimed_bytes));
         Ok(())
     }
 }

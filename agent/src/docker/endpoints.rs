@@ -6,39 +6,16 @@ use std::time::Duration;
 
 use api::containers::sandbox::Report;
 use api::errors::ApiError;
-use api::typed::{Network, Pod, PodPhase};
-use api::{Object, containers, keys};
-use hyper::Request;
-use hyper::body::Incoming;
+use api::typed::{Pod, PodPhase};
+use api::{Object, containers};
 use raft_store::View;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::node::fabric::{fixed, networks};
 use crate::objects::{Freshness, Objects, Target, WriteOptions};
-use crate::server::http::{self, Reply};
-use crate::server::skein_api::read;
 use crate::store::shared_object;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// `verb` is `connect` or `disconnect`. The body has the fields `Network` and, as in Docker, `EndpointConfig`.
-pub async fn answer(
-    objects: &Objects,
-    namespace: &str,
-    name: &str,
-    verb: &str,
-    request: Request<Incoming>,
-) -> Reply {
-    let (target, body) = (Target { kind: Pod::KIND, namespace, name }, read::<Value>(request).await?);
-    let network = body["Network"]
-        .as_str()
-        .ok_or_else(|| ApiError::BadRequest("the request names no network".into()))?;
-    let warnings = match verb {
-        "connect" => connect(objects, target, network, body["EndpointConfig"].clone()).await?,
-        _ => disconnect(objects, target, network).await.map(|()| Vec::new())?,
-    };
-    Ok(http::json(200, &json!({"Warnings": warnings})))
-}
 
 /// `word` is a network's name or ID, and `settings` are Docker's `EndpointSettings`. Returns warnings.
 pub async fn connect(
@@ -52,6 +29,9 @@ pub async fn connect(
     let (endpoint, warnings) =
         container::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
     let changed = change(objects, pod, |object| {
+        // The write is repeated if the network is removed before it commits.
+        name_of(&objects.store.view(), &network).map_err(|error| error.to_string())?;
+
         // The node decides. This check spares a running container the attempt.
         if let Some(address) = endpoint.address.filter(|_| is_attached(object)) {
             fixed::check_free(&view, object, address)?;
@@ -89,11 +69,7 @@ fn name_of(view: &View, word: &str) -> Result<String, ApiError> {
             "{word} is not a network to connect to: use 'skein run --network {word}'"
         )));
     }
-    let prefix = keys::prefix(Network::KIND, None);
-    let all: Vec<Object> =
-        view.prefix(prefix.as_bytes(), None).filter_map(shared_object).map(|one| (*one).clone()).collect();
-    let found = container::network::find(&all, word).map(|network| network.name().into());
-    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: word.into() })
+    super::networks::find(view, word).map(|network| network.name().into())
 }
 
 async fn change(

@@ -1,0 +1,132 @@
+//! Docker's operations on volumes, images and networks, and the pruning of containers.
+//!
+//! The CLI's routes and the Engine API both call these, and differ only in their scope. Independent of HTTP. A route
+//! authorizes what its operation reads; each deletion is authorized here, once its object is known.
+
+pub(crate) mod containers;
+pub(crate) mod endpoints;
+pub(crate) mod images;
+pub(crate) mod networks;
+pub(crate) mod volumes;
+
+use std::sync::Arc;
+
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::{Object, keys};
+use raft_store::View;
+use serde::{Deserialize, Serialize};
+
+use crate::access::{Attributes, Caller, Deletion};
+use crate::objects::{Freshness, Objects, Target};
+use crate::store::shared_object;
+pub use images::PrunedImages;
+pub use volumes::PrunedVolumes;
+
+/// The field manager of the objects that are written here.
+const MANAGER: &str = "skein";
+
+/// Which containers and volumes an operation reaches. Images and networks always belong to the whole cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope<'a> {
+    /// What a Docker daemon on this node would have.
+    Node(&'a str),
+    Cluster,
+}
+
+/// Who asks for an operation, and where it applies.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub objects: &'a Objects,
+    pub caller: &'a Arc<Caller>,
+    /// The namespace of containers and volumes.
+    pub namespace: &'a str,
+    pub scope: Scope<'a>,
+}
+
+impl Context<'_> {
+    /// Writes on behalf of the caller, so that guards, quotas and webhooks apply.
+    pub fn writer(&self, kind: &'static Kind) -> Objects {
+        self.objects.on_behalf_of(self.caller).managed_by(MANAGER, kind)
+    }
+
+    pub async fn newest(&self) -> Result<View, ApiError> {
+        self.objects.view(Freshness::Linearizable).await
+    }
+
+    pub fn may(&self, verb: &str, kind: &Kind, name: &str) -> bool {
+        let namespace = if kind.namespaced { self.namespace } else { "" };
+        self.caller.may(&Attributes::kind(verb, kind).named(namespace, name))
+    }
+
+    async fn require(&self, verb: &str, target: Target<'_>) -> Result<(), ApiError> {
+        let wanted = Attributes::kind(verb, target.kind).named(target.namespace, target.name);
+        self.caller.authorizer.require(&self.caller.user, &wanted).await
+    }
+
+    /// Runs `deletion` if the caller may delete the target, and records the attempt for the audit log.
+    async fn authorized_deletion<T>(
+        &self,
+        target: Target<'_>,
+        deletion: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let permission = self.require("delete", target).await;
+
+        // Recorded first, because the request is dropped if its client disconnects.
+        self.caller.notes().deletions.push(Deletion {
+            kind: target.kind,
+            namespace: target.namespace.into(),
+            name: target.name.into(),
+            is_denied: permission.is_err(),
+            code: None,
+        });
+
+        let result = match permission {
+            Ok(()) => deletion.await,
+            Err(denial) => Err(denial),
+        };
+        if let Some(recorded) = self.caller.notes().deletions.last_mut() {
+            recorded.code = Some(result.as_ref().map_or_else(|error| error.code_and_reason().0, |_| 200));
+        }
+        result
+    }
+}
+
+/// What a prune has removed, also if it failed part of the way.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Pruned<T> {
+    pub removed: Vec<T>,
+    pub failure: Option<PruneFailure>,
+}
+
+/// The error that ended a prune.
+#[derive(Serialize, Deserialize)]
+pub struct PruneFailure {
+    /// An HTTP status code.
+    pub code: u16,
+    pub message: String,
+}
+
+impl<T> Pruned<T> {
+    /// Adds the result of one removal, and returns whether the prune continues.
+    fn record(&mut self, result: Result<T, ApiError>) -> bool {
+        match result {
+            Ok(removed) => self.removed.push(removed),
+            Err(error) if is_gone_or_needed(&error) => {}
+            Err(error) => {
+                self.failure =
+                    Some(PruneFailure { code: error.code_and_reason().0, message: error.to_string() });
+            }
+        }
+        self.failure.is_none()
+    }
+}
+
+/// Whether a removal failed because its object was deleted, recreated or taken into use.
+fn is_gone_or_needed(error: &ApiError) -> bool {
+    matches!(error, ApiError::NotFound { .. } | ApiError::Conflict { .. } | ApiError::FieldConflict { .. })
+}
+
+pub(crate) fn stored(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
+    shared_object(view.get(keys::object(kind, namespace, name).as_bytes())?)
+}

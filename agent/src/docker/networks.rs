@@ -1,0 +1,133 @@
+//! Docker's networks. They span the cluster, and in a node's scope the default one is called `bridge`.
+
+use api::Object;
+use api::errors::ApiError;
+use api::kinds::Kind;
+use api::network::DEFAULT;
+use api::typed::{Network, Pod};
+use container::filters::{Filters, has_label, is_named};
+use container::{engine, labels};
+use raft_store::View;
+use serde_json::{Value, json};
+
+use super::{Context, Pruned, Scope};
+use crate::clock;
+use crate::objects::delete::DeleteOptions;
+use crate::objects::references::{self, USER_KINDS};
+use crate::objects::{Target, WriteOptions, Written, network};
+use crate::store::all;
+
+/// The fields by which a list of networks can be filtered.
+pub const FILTERS: [&str; 5] = ["name", "label", "id", "driver", "type"];
+
+fn copies(view: &View, kind: &Kind) -> Vec<Object> {
+    all(view, kind, None).into_iter().map(std::sync::Arc::unwrap_or_clone).collect()
+}
+
+/// The network with this name or ID.
+pub fn find(view: &View, word: &str) -> Result<Object, ApiError> {
+    let networks = copies(view, Network::KIND);
+    let found = container::network::find(&networks, word).cloned();
+    found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: word.into() })
+}
+
+fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
+    match scope {
+        Scope::Node(_) => engine::network_name(network.name()),
+        Scope::Cluster => network.name(),
+    }
+}
+
+fn describe(scope: Scope<'_>, network: &Object, pods: &[Object]) -> Value {
+    let mut description = container::network::inspect(network, pods);
+    description["Name"] = json!(shown_name(scope, network));
+    description
+}
+
+/// The networks that match, without their containers.
+pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
+    let mut networks = all(view, Network::KIND, None);
+    networks.retain(|network| {
+        filters.hold(|field, value| match field {
+            "name" => is_named(shown_name(scope, network), value),
+            "label" => has_label(&labels::of(&network.0), value),
+            "id" => api::containers::id(&network.0).starts_with(value),
+            "driver" => matches!(value, "bridge" | "overlay"),
+            _ => (value == "builtin") == (network.name() == DEFAULT),
+        })
+    });
+    networks.iter().map(|network| describe(scope, network, &[])).collect()
+}
+
+pub fn inspect(scope: Scope<'_>, view: &View, word: &str) -> Result<Value, ApiError> {
+    Ok(describe(scope, &find(view, word)?, &copies(view, Pod::KIND)))
+}
+
+/// Handles Docker's create request.
+pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError> {
+    let (mut network, warnings) = container::network::create(request).map_err(ApiError::BadRequest)?;
+    if !warnings.is_empty() {
+        network.set_annotation(container::network::WARNINGS, &warnings.join("; "));
+    }
+
+    let objects = cx.writer(Network::KIND);
+    let created = objects.create(Network::KIND, "", network.0.into(), WriteOptions::default()).await?;
+    Ok(Written { object: created.object, warnings })
+}
+
+/// Removes a network that nothing uses, and returns its name.
+pub async fn remove(cx: Context<'_>, word: &str) -> Result<String, ApiError> {
+    let network = find(&cx.newest().await?, word)?;
+    remove_network(cx, &network).await
+}
+
+/// Removes the unused networks that match and that the caller may delete.
+pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>, ApiError> {
+    let mut candidates = all(&cx.newest().await?, Network::KIND, None);
+    candidates.retain(|network| {
+        network.name() != DEFAULT
+            && filters.allow_pruning(&labels::of(&network.0), &network.0, clock::agreed())
+    });
+
+    let mut pruned = Pruned::default();
+    for network in candidates {
+        let result = remove_network(cx, &network).await;
+        // As in Docker, removing a network that is in use is forbidden rather than a conflict.
+        let is_refused = matches!(
+            result,
+            Err(ApiError::Forbidden(_) | ApiError::Denied { .. } | ApiError::Webhook { .. })
+        );
+        if !is_refused && !pruned.record(result) {
+            break;
+        }
+    }
+    Ok(pruned)
+}
+
+async fn remove_network(cx: Context<'_>, network: &Object) -> Result<String, ApiError> {
+    let target = Target::of(Network::KIND, network);
+    let options = DeleteOptions::exactly(network);
+    let objects = cx.writer(Network::KIND);
+
+    cx.authorized_deletion(target, objects.delete_if(target, &options, check_no_workload)).await?;
+    Ok(network.name().into())
+}
+
+/// Every deletion of a network checks for pods. A workload that has none can create one at any moment.
+fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
+    for kind in USER_KINDS.into_iter().filter(|kind| *kind != Pod::KIND) {
+        for workload in all(view, kind, None) {
+            let is_old_revision = workload.controller_uid().is_some() && workload.0["spec"]["replicas"] == 0;
+            if !is_old_revision
+                && references::networks(kind, &workload).iter().any(|name| name == network.name())
+            {
+                return Err(ApiError::Forbidden(format!(
+                    "network {} is in use by {}: delete the objects that use it first",
+                    network.name(),
+                    network::title(&workload)
+                )));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,277 @@
+//! Docker's volumes, which are PersistentVolumeClaims.
+//!
+//! A claim that was created in another way, as by a StatefulSet, is never pruned. A node's scope leaves out such claims,
+//! and the volumes of other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Object;
+use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME, names};
+use api::errors::ApiError;
+use api::nfs::DriverOptions;
+use api::typed::{PersistentVolume, PersistentVolumeClaim};
+use container::create::VolumeRequest;
+use container::filters::{Filters, has_label, is_named};
+use container::labels;
+use control::directory::{MOVE_PHASE, MOVING_TO};
+use raft_store::View;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Context, Pruned, Scope, is_gone_or_needed, stored};
+use crate::clock;
+use crate::objects::unused_claims::ClaimUsers;
+use crate::objects::{Target, WriteOptions, state_conflict};
+use crate::store::all;
+
+/// The fields by which volumes can be filtered.
+pub const FILTERS: [&str; 5] = ["name", "label", "label!", "dangling", "driver"];
+/// How long to wait for the name of a removed volume to become free.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+const CLAIM: &api::Kind = PersistentVolumeClaim::KIND;
+
+/// Docker's request for a new volume. Clients send null for what they omit.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CreateRequest {
+    name: Option<String>,
+    driver: Option<String>,
+    driver_opts: Option<serde_json::Map<String, Value>>,
+    labels: Option<serde_json::Map<String, Value>>,
+}
+
+/// The result of pruning volumes.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PrunedVolumes {
+    pub volumes: Pruned<String>,
+    /// The number of unused volumes that were kept because they have a name.
+    pub kept_named: usize,
+}
+
+/// The claim of the volume with this name.
+pub fn find(cx: Context<'_>, view: &View, name: &str) -> Result<Arc<Object>, ApiError> {
+    let claim = names::of_object(name).ok().and_then(|claim| stored(view, CLAIM, cx.namespace, &claim));
+    claim.ok_or_else(|| ApiError::NotFound { resource: CLAIM.resource(), name: name.into() })
+}
+
+/// A claim in Docker's form. Its node and path are shown only to those who may read its PersistentVolume.
+fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
+    let bound =
+        stored(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name());
+    let Some(bound) = bound.filter(|bound| cx.may("get", PersistentVolume::KIND, bound.name())) else {
+        return container::inspect::volume(&claim.0, &Value::Null);
+    };
+
+    let mut volume = container::inspect::volume(&claim.0, &bound.0);
+    if let Some(node) = bound.annotation(MOVING_TO) {
+        volume["Status"] = json!({"MovingTo": node, "Phase": bound.annotation(MOVE_PHASE)});
+    }
+    volume
+}
+
+/// The node that has the volume, if the scope is another node.
+fn foreign_node(cx: Context<'_>, view: &View, claim: &Object) -> Option<String> {
+    let Scope::Node(own) = cx.scope else { return None };
+    let volume = inspect(cx, view, claim.name()).ok()?;
+    volume["Node"].as_str().filter(|node| !node.is_empty() && *node != own).map(String::from)
+}
+
+fn is_in_scope(cx: Context<'_>, view: &View, claim: &Object) -> bool {
+    cx.scope == Scope::Cluster
+        || (claim.annotation(VOLUME).is_some()
+            && !claim.is_deleting()
+            && foreign_node(cx, view, claim).is_none())
+}
+
+fn is_dangling(claim: &Object, users: &ClaimUsers) -> bool {
+    claim.annotation(VOLUME).is_some() && users.of(claim.name()).next().is_none()
+}
+
+fn select(cx: Context<'_>, view: &View, users: &ClaimUsers, filters: &Filters) -> Vec<Arc<Object>> {
+    let matches = |claim: &Object| {
+        filters.hold(|field, value| match field {
+            "name" => is_named(names::shown(&claim.0), value),
+            "label" => has_label(&labels::of(&claim.0), value),
+            "label!" => !has_label(&labels::of(&claim.0), value),
+            "dangling" => is_dangling(claim, users) == matches!(value, "true" | "1"),
+            "driver" => value == "local",
+            // The Engine API sends the option `all` as a filter.
+            _ => true,
+        })
+    };
+
+    let mut claims = all(view, CLAIM, Some(cx.namespace));
+    claims.retain(|claim| is_in_scope(cx, view, claim) && matches(claim));
+    claims
+}
+
+pub fn list(cx: Context<'_>, view: &View, filters: &Filters) -> Vec<Value> {
+    let users = ClaimUsers::in_namespace(view, cx.namespace);
+    select(cx, view, &users, filters).iter().map(|claim| describe(cx, view, claim)).collect()
+}
+
+/// Also finds a volume outside the scope, because its name is taken on every node.
+pub fn inspect(cx: Context<'_>, view: &View, name: &str) -> Result<Value, ApiError> {
+    let claim = find(cx, view, name)?;
+    if !cx.may("get", CLAIM, claim.name()) {
+        return Err(Target { kind: CLAIM, namespace: cx.namespace, name }.not_found());
+    }
+    Ok(describe(cx, view, &claim))
+}
+
+/// Handles Docker's create request, and returns the volume's name.
+pub async fn create(cx: Context<'_>, request: Value) -> Result<String, ApiError> {
+    let request: CreateRequest = serde_json::from_value(request)
+        .map_err(|error| ApiError::BadRequest(format!("invalid volume request: {error}")))?;
+    if !matches!(request.driver.as_deref(), None | Some("" | "local")) {
+        let why = "volume drivers are not supported: use the driver local, which can mount NFS";
+        return Err(ApiError::BadRequest(why.into()));
+    }
+
+    let name = request.name.filter(|name| !name.is_empty());
+    let volume = VolumeRequest {
+        is_anonymous: name.is_none(),
+        name: name.unwrap_or_else(|| containers::anonymous_name(clock::random_u64)),
+        labels: pairs(request.labels).map(|(key, value)| format!("{key}={value}")).collect(),
+        options: DriverOptions::from_iter(pairs(request.driver_opts)),
+    };
+
+    let view = cx.newest().await?;
+    // The response tells whether the existing volume has these options.
+    if let Ok(existing) = find(cx, &view, &volume.name)
+        && !volume.options.is_empty()
+    {
+        cx.require("get", Target::of(CLAIM, &existing)).await?;
+    }
+
+    provide(cx, &view, &volume).await?;
+    Ok(volume.name)
+}
+
+fn pairs(map: Option<serde_json::Map<String, Value>>) -> impl Iterator<Item = (String, String)> {
+    map.into_iter().flatten().map(|(key, value)| (key, value.as_str().unwrap_or("").into()))
+}
+
+/// Creates a volume unless it exists. An existing one must have the same options, and not be on another node.
+pub async fn provide(cx: Context<'_>, view: &View, volume: &VolumeRequest) -> Result<(), ApiError> {
+    if let Ok(existing) = find(cx, view, &volume.name) {
+        let is_gone = existing.is_deleting() && wait_until_gone(cx, &existing).await;
+        if !is_gone {
+            return check_usable(cx, view, &existing, volume);
+        }
+    }
+
+    let claim = new_claim(volume).map_err(ApiError::BadRequest)?;
+    cx.require("create", Target { kind: CLAIM, namespace: cx.namespace, name: "" }).await?;
+    match cx.writer(CLAIM).create(CLAIM, cx.namespace, claim.0.into(), WriteOptions::default()).await {
+        Err(ApiError::AlreadyExists { .. }) => {
+            let view = cx.newest().await?;
+            let existing = find(cx, &view, &volume.name)?;
+            check_usable(cx, &view, &existing, volume)
+        }
+        created => created.map(drop),
+    }
+}
+
+fn new_claim(volume: &VolumeRequest) -> Result<Object, String> {
+    let sort = if volume.is_anonymous { ANONYMOUS } else { NAMED };
+    let mut claim = containers::claim(&names::of_object(&volume.name)?, sort);
+
+    labels::store(&mut claim, labels::parse(&volume.labels));
+    claim.set_annotation(NAME, &volume.name);
+    api::nfs::request(&mut claim, &volume.options)?;
+    Ok(claim)
+}
+
+fn check_usable(
+    cx: Context<'_>,
+    view: &View,
+    claim: &Object,
+    wanted: &VolumeRequest,
+) -> Result<(), ApiError> {
+    let name = &wanted.name;
+    if claim.is_deleting() {
+        return Err(state_conflict(format!(
+            "volume {name} is being removed: remove the containers and pods that still use it, or choose another name"
+        )));
+    }
+
+    api::nfs::check_existing(name, &claim.0, &wanted.options).map_err(ApiError::BadRequest)?;
+
+    match foreign_node(cx, view, claim) {
+        Some(node) => Err(ApiError::BadRequest(format!(
+            "volume {name} is on node {node}: use '--node {node}' to run the container there, or run Compose on that node"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Removes a volume that nothing uses, with its data.
+pub async fn remove(cx: Context<'_>, name: &str) -> Result<(), ApiError> {
+    let view = cx.newest().await?;
+    let claim = find(cx, &view, name)?;
+    if !is_in_scope(cx, &view, &claim) {
+        return Err(state_conflict(format!(
+            "volume {name} belongs to another node or to a workload: use 'skein volume rm {name}'"
+        )));
+    }
+    remove_claim(cx, &claim).await
+}
+
+/// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
+pub async fn remove_anonymous(cx: Context<'_>, pod: &Object) -> Result<(), ApiError> {
+    for name in containers::anonymous_claims(pod) {
+        match remove(cx, name).await {
+            Err(error) if is_gone_or_needed(&error) => {}
+            removed => removed?,
+        }
+    }
+    Ok(())
+}
+
+/// Removes the unused anonymous volumes that match, and with `include_named` the named ones too.
+pub async fn prune(
+    cx: Context<'_>,
+    filters: &Filters,
+    include_named: bool,
+) -> Result<PrunedVolumes, ApiError> {
+    let view = cx.newest().await?;
+    let users = ClaimUsers::in_namespace(&view, cx.namespace);
+    let mut candidates = select(cx, &view, &users, filters);
+    candidates.retain(|claim| is_dangling(claim, &users));
+
+    let mut pruned = PrunedVolumes::default();
+    for claim in candidates {
+        if !include_named && claim.annotation(VOLUME) != Some(ANONYMOUS) {
+            pruned.kept_named += 1;
+            continue;
+        }
+
+        let result = remove_claim(cx, &claim).await;
+        if !pruned.volumes.record(result.map(|()| names::shown(&claim.0).into())) {
+            break;
+        }
+    }
+    Ok(pruned)
+}
+
+async fn remove_claim(cx: Context<'_>, claim: &Object) -> Result<(), ApiError> {
+    cx.authorized_deletion(Target::of(CLAIM, claim), cx.writer(CLAIM).delete_unused_claim(claim, None))
+        .await?;
+
+    // The removal continues after a timeout.
+    wait_until_gone(cx, claim).await;
+    Ok(())
+}
+
+/// Returns whether a terminating claim has disappeared in time.
+async fn wait_until_gone(cx: Context<'_>, claim: &Object) -> bool {
+    let is_gone = |view: &View| {
+        stored(view, CLAIM, claim.namespace(), claim.name()).is_none_or(|now| now.uid() != claim.uid())
+    };
+
+    let mut changes = cx.objects.store.subscribe().key(Target::of(CLAIM, claim).key());
+    matches!(tokio::time::timeout(REMOVAL_TIMEOUT, changes.wait_for(is_gone)).await, Ok(Ok(_)))
+}

@@ -1,0 +1,89 @@
+//! The routes behind the CLI's volume, network and prune commands. They call [`crate::docker`] with the cluster as its
+//! scope. Filters are repeated `filter=FIELD=VALUE` parameters.
+
+use api::errors::ApiError;
+use api::typed::Pod;
+use container::filters::{Filters, OF_PRUNE};
+use serde_json::{Value, json};
+
+use crate::docker::{Context, containers, endpoints, images, networks, volumes};
+use crate::node::images::Images;
+use crate::objects::Target;
+use crate::server::http::{self, Reply};
+use crate::server::path::Query;
+
+fn filters(query: &Query, known: &[&str]) -> Result<Filters, ApiError> {
+    let texts: Vec<String> = query.all("filter").map(String::from).collect();
+    Filters::parse(&texts, known).map_err(ApiError::BadRequest)
+}
+
+pub async fn list_volumes(cx: Context<'_>, query: &Query) -> Reply {
+    let filters = filters(query, &volumes::FILTERS)?;
+    http::reply(200, &volumes::list(cx, &cx.newest().await?, &filters))
+}
+
+pub async fn inspect_volume(cx: Context<'_>, name: &str) -> Reply {
+    http::reply(200, &volumes::inspect(cx, &cx.newest().await?, name)?)
+}
+
+pub async fn create_volume(cx: Context<'_>, request: Value) -> Reply {
+    let name = volumes::create(cx, request).await?;
+    http::reply(201, &json!({"Name": name}))
+}
+
+pub async fn remove_volume(cx: Context<'_>, name: &str) -> Reply {
+    volumes::remove(cx, name).await?;
+    http::reply(200, &json!({"Name": name}))
+}
+
+pub async fn prune_volumes(cx: Context<'_>, query: &Query) -> Reply {
+    let filters = filters(query, &volumes::FILTERS)?;
+    http::reply(200, &volumes::prune(cx, &filters, query.is_true("all")).await?)
+}
+
+pub async fn list_networks(cx: Context<'_>, query: &Query) -> Reply {
+    let filters = filters(query, &networks::FILTERS)?;
+    http::reply(200, &networks::list(cx.scope, &cx.newest().await?, &filters))
+}
+
+pub async fn inspect_network(cx: Context<'_>, query: &Query) -> Reply {
+    http::reply(200, &networks::inspect(cx.scope, &cx.newest().await?, query.get("name").unwrap_or(""))?)
+}
+
+pub async fn create_network(cx: Context<'_>, request: Value) -> Reply {
+    let created = networks::create(cx, request).await?;
+    Ok(http::with_warnings(http::json(201, &created.object.0), &created.warnings))
+}
+
+pub async fn remove_network(cx: Context<'_>, query: &Query) -> Reply {
+    let name = networks::remove(cx, query.get("name").unwrap_or("")).await?;
+    http::reply(200, &json!({"Name": name}))
+}
+
+pub async fn prune_networks(cx: Context<'_>, query: &Query) -> Reply {
+    http::reply(200, &networks::prune(cx, &filters(query, &OF_PRUNE)?).await?)
+}
+
+/// `verb` is `connect` or `disconnect`. The request has the fields `Network` and, as in Docker, `EndpointConfig`.
+pub async fn change_endpoint(cx: Context<'_>, name: &str, verb: &str, request: Value) -> Reply {
+    let Some(network) = request["Network"].as_str() else {
+        return Err(ApiError::BadRequest("the request names no network".into()));
+    };
+
+    let objects = cx.writer(Pod::KIND);
+    let pod = Target { kind: Pod::KIND, namespace: cx.namespace, name };
+    let warnings = match verb {
+        "connect" => endpoints::connect(&objects, pod, network, request["EndpointConfig"].clone()).await?,
+        _ => endpoints::disconnect(&objects, pod, network).await.map(|()| Vec::new())?,
+    };
+    http::reply(200, &json!({"Warnings": warnings}))
+}
+
+pub async fn prune_containers(cx: Context<'_>, query: &Query) -> Reply {
+    http::reply(200, &containers::prune(cx, &filters(query, &OF_PRUNE)?).await?)
+}
+
+pub async fn prune_images(cx: Context<'_>, images: &Images, query: &Query) -> Reply {
+    // No filters: those on labels would need the permission to inspect images.
+    http::reply(200, &images::prune(cx, images, &Filters::default(), query.is_true("all")).await?)
+}

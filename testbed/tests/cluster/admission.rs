@@ -9,7 +9,7 @@ mod conversion;
 #[path = "admission/quotas.rs"]
 mod quotas;
 #[path = "admission/server.rs"]
-mod server;
+pub mod server;
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -23,7 +23,7 @@ const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A webhook for all operations on a resource, and the objects with the label `app: LABEL`.
-fn webhook(server: &Server, path: &str, resource: &str, label: &str) -> Value {
+pub fn webhook(server: &Server, path: &str, resource: &str, label: &str) -> Value {
     json!({
         "name": format!("{path}.hook.test"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"caBundle": server.ca_bundle, "service": {"namespace": "default", "name": "hook", "path": format!("/{path}")}},
@@ -38,7 +38,7 @@ fn with(mut webhook: Value, field: &str, value: Value) -> Value {
 }
 
 /// Replaces the `mutating` or `validating` configuration. Other nodes must obey it at once.
-fn configure(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
+pub fn configure(world: &World, host: usize, kind: &str, webhooks: &[Value]) {
     let path = format!("{CONFIGURATIONS}/{kind}webhookconfigurations");
     let _ = world.api(host).delete(&format!("{path}/test"));
     world.api(host).post(&path, &json!({"metadata": {"name": "test"}, "webhooks": webhooks})).unwrap();

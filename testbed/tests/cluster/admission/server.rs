@@ -30,6 +30,8 @@ pub struct Server {
     pub connections: AtomicUsize,
     /// While set, reviews for `/inject` get no response.
     pub is_holding: AtomicBool,
+    /// Reviews for `/gate` are answered once this is unlocked.
+    pub gate: Mutex<()>,
 }
 
 impl Server {
@@ -142,6 +144,10 @@ impl Server {
         let add = |path: &str, value: Value| json!([{"op": "add", "path": path, "value": value}]);
         let patch = match path {
             "/hang" => return None,
+            "/gate" => {
+                drop(self.gate.lock());
+                return Some(json!({"uid": request["uid"], "allowed": true}));
+            }
             "/inject" if self.is_holding.load(SeqCst) => return None,
             "/inject" => add(
                 "/spec/containers/-",

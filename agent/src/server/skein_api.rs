@@ -263,7 +263,8 @@ impl Drop for Upload {
 /// Streams a request body to a file.
 pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Result<(), ApiError> {
     let failed = |error: std::io::Error| ApiError::Internal(format!("{}: {error}", path.display()));
-    tokio::fs::create_dir_all(path.parent().unwrap_or(path)).await.map_err(failed)?;
+    let directory = path.parent().unwrap_or(path);
+    tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await.map_err(failed)?;
     let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {

@@ -1,6 +1,8 @@
 //! Creates, inspects and renames Docker-style containers. The crate `container` translates; this supplies what it needs
 //! to know of the cluster, as far as the caller may see it, and stores the result.
 
+use std::cell::RefCell;
+use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use crate::access::{Attributes, Caller};
 use crate::clock;
 use crate::docker::images::details;
 use crate::docker::{Context, Scope, stored, volumes};
+use crate::node::volumes::jobs::Resolve;
+use crate::node::volumes::query;
 use crate::objects::guards::all;
 use crate::objects::{
     Freshness, Target, WriteOptions, Written, container_claims, holds, references, state_conflict,
@@ -102,7 +106,7 @@ impl ContainerApi<'_> {
             false => Some(details(&self.server.images, &view, &reference).await?),
         };
         let config = image.as_ref().map_or(&Value::Null, |image| &image.config["config"]);
-        let mut new = self.translate(&view, request, config, options).map_err(ApiError::BadRequest)?;
+        let mut new = self.translate(&view, request, config, options).await.map_err(ApiError::BadRequest)?;
         if let Some(digest) = image.as_ref().and_then(|image| image.image["spec"]["digest"].as_str()) {
             containers::pin(&mut new.pod, digest);
         }
@@ -116,12 +120,39 @@ impl ContainerApi<'_> {
         Ok(Written { object, warnings: [new.warnings, warnings].concat() })
     }
 
-    fn translate(
+    /// A host path may be on a stalled disk. A first pass therefore only collects the paths that must exist, and a
+    /// helper process looks them up.
+    async fn translate(
         &self,
         view: &View,
         request: Value,
         image: &Value,
         options: &Options<'_>,
+    ) -> Result<Translation, String> {
+        let required = RefCell::new(Vec::new());
+        let new = self.translate_with(view, request.clone(), image, options, &|path| {
+            required.borrow_mut().push(path.to_string());
+            false
+        })?;
+
+        for path in required.into_inner() {
+            let resolved = query(Resolve(path.clone().into())).await;
+            if resolved
+                .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+            {
+                return self.translate_with(view, request, image, options, &|other| other == path);
+            }
+        }
+        Ok(new)
+    }
+
+    fn translate_with(
+        &self,
+        view: &View,
+        request: Value,
+        image: &Value,
+        options: &Options<'_>,
+        is_missing: &dyn Fn(&str) -> bool,
     ) -> Result<Translation, String> {
         let generated = create::generated_name(request["Image"].as_str().unwrap_or(""), clock::random_u64());
         let is_here = self.caller.user.local && options.node == Some(self.server.cluster.name());
@@ -132,7 +163,7 @@ impl ContainerApi<'_> {
             reschedule: options.reschedule,
             container: &|word| self.container(view, word),
             network: &|word| self.network(view, word),
-            is_missing: &|path| is_here && !DOCKERS.contains(&path) && !Path::new(path).exists(),
+            is_missing: &|path| is_here && !DOCKERS.contains(&path) && is_missing(path),
             is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };

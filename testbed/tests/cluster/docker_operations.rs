@@ -8,7 +8,7 @@ use testbed::Kind;
 use crate::admission::server::Server;
 use crate::admission::{configure, webhook};
 use crate::services::sh;
-use crate::world::{World, app};
+use crate::world::{World, app, pod};
 
 const ENGINE: &str = "curl -gs --unix-socket /run/skein/docker.sock";
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -23,6 +23,7 @@ fn operations_spare_what_is_in_use_also_under_concurrent_writes() {
     a_volume_that_is_taken_into_use_or_recreated_is_kept(world, server);
     a_network_or_container_that_is_taken_into_use_is_kept(world, server);
     a_container_gets_no_volume_or_network_that_was_just_removed(world, server);
+    nothing_new_starts_on_a_claim_that_is_being_deleted(world);
     each_deletion_needs_its_permission_and_is_audited(world);
     a_stack_and_its_compose_project_never_write_together(world);
     the_containers_of_a_dead_node_still_count(world);
@@ -158,6 +159,23 @@ fn a_container_gets_no_volume_or_network_that_was_just_removed(world: &World, se
     let connect = Held { line: "skein network connect gone late", operation: "UPDATE", resource: "pods" };
     assert_contains(&connect.overtaken_by(world, server, "skein network rm gone"), "not found");
     sh(world, 0, "skein rm late");
+}
+
+fn nothing_new_starts_on_a_claim_that_is_being_deleted(world: &World) {
+    sh(world, 0, "skein run --name holder -v doomed:/data small:1 true");
+    world.api(0).delete(&format!("/api/v1/namespaces/default/{CLAIMS}/doomed")).unwrap();
+    assert_refused(world, "skein run -v doomed:/data small:1 true", "is being removed");
+
+    let mut late = pod("late", "true", "Never");
+    late["spec"]["nodeName"] = json!("host1");
+    late["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "doomed"}}]);
+    world.apply(0, &late);
+    world.until("the pod says why it waits", || {
+        sh(world, 0, "skein describe pod late").contains("is being deleted")
+    });
+
+    sh(world, 0, "skein start -a holder && skein rm holder && skein delete pod late");
+    world.until("the claim is gone", || world.get_list(0, CLAIMS).is_empty());
 }
 
 fn each_deletion_needs_its_permission_and_is_audited(world: &World) {

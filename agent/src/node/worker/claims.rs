@@ -20,9 +20,9 @@ use super::spec::volume_group;
 use crate::node::volumes::jobs::Prepare;
 use crate::node::volumes::ownership::Scope;
 use crate::node::volumes::{record_directory, run_job};
-use crate::objects::delete::DeleteOptions;
-use crate::objects::{Objects, Target};
-use crate::store::decode_object;
+use crate::objects::Objects;
+use crate::objects::references::claim_key;
+use crate::store::{decode_object, shared_object};
 
 /// How long a container's start waits for its new claims to be bound before the attempt fails.
 const BINDING: Duration = Duration::from_secs(1);
@@ -51,6 +51,9 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         }
         let found = found(&view, pod.namespace(), &claim)?;
         check_present(&found, &claim, Pod::of(pod).spec().node_name())?;
+        if is_first {
+            check_not_deleting(&view, pod, &claim)?;
+        }
         let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
         if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
             let (namespace, name) = (&other.spec.namespace, &other.spec.name);
@@ -76,23 +79,35 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
     Ok(located)
 }
 
-/// Deletes a container's anonymous volumes, except those that another pod mounts. Their data is removed after the container.
+/// Deletes a container's anonymous volumes, except those that something else uses. Their data is removed after the container.
 pub async fn remove_anonymous(objects: &Objects, pod: &Object) {
-    let (view, namespace) = (objects.store.view(), pod.namespace());
-    let prefix = keys::prefix(Pod::KIND, Some(namespace));
+    let view = objects.store.view();
     for name in containers::anonymous_claims(pod) {
-        let mounts =
-            |other: Object| other.uid() != pod.uid() && claim_names(&other).iter().any(|claim| claim == name);
-        let target = Target { kind: PersistentVolumeClaim::KIND, namespace, name };
-        let is_shared =
-            view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).any(mounts);
-        if !is_shared
-            && view.get(target.key().as_bytes()).is_some()
-            && let Err(error) = objects.delete(target, &DeleteOptions::default()).await
+        let Some(claim) = view.get(claim_key(pod.namespace(), name).as_bytes()).and_then(shared_object)
+        else {
+            continue;
+        };
+
+        // It may be gone already, or in use.
+        if let Err(error) = objects.delete_unused_claim(&claim, Some(pod.uid())).await
+            && !matches!(error.code_and_reason().0, 404 | 409)
         {
             warn!(volume = name, %error, "an anonymous volume was not removed; 'skein volume prune' removes it");
         }
     }
+}
+
+/// Keeps a pod that has never run off a claim that is being deleted: whatever it wrote would be lost.
+fn check_not_deleting(view: &View, pod: &Object, claim: &str) -> Result<(), String> {
+    let has_run = Pod::of(pod).status().container_statuses().any(|status| !status.container_id().is_empty());
+    let stored = view.get(claim_key(pod.namespace(), claim).as_bytes()).and_then(shared_object);
+
+    if !has_run && stored.is_some_and(|stored| stored.is_deleting()) {
+        return Err(format!(
+            "persistentvolumeclaim \"{claim}\" is being deleted: delete this pod, then create the claim again"
+        ));
+    }
+    Ok(())
 }
 
 /// The volume of a claim.

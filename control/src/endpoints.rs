@@ -77,14 +77,14 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     step
 }
 
-/// An endpoint's conditions. A terminating pod is never ready.
+/// An endpoint's conditions. A terminating pod is ready only if the Service publishes unready addresses.
 fn conditions(cx: &Context<'_>, service: &Object, pod: &PodInfo, avoids_unfit_nodes: bool) -> Value {
     let publishes_unready = Service::of(service).spec().publish_not_ready_addresses();
     let is_avoided = avoids_unfit_nodes && is_on_unfit_node(cx, pod);
     let is_node_usable = !nodes::is_lost(cx.cache, &pod.node) && !is_avoided;
 
     let serving = pod.is_ready() && is_node_usable;
-    let ready = (serving || (publishes_unready && is_node_usable)) && !pod.deleting;
+    let ready = if publishes_unready { is_node_usable } else { serving && !pod.deleting };
     json!({"ready": ready, "serving": serving, "terminating": pod.deleting})
 }
 

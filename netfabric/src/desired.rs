@@ -329,10 +329,9 @@ pub struct ServicePort {
     pub port: u16,
     /// The port on every node's own addresses.
     pub node_port: Option<u16>,
-    /// The endpoints that are ready and not suspected to have failed, in any order. Without any, connections
-    /// are refused.
+    /// The endpoints that get new connections, in any order. Without any, connections are refused.
     pub endpoints: Vec<Endpoint>,
-    /// The subset of `endpoints` on this node.
+    /// The endpoints on this node, for a `Local` traffic policy. They need not be among `endpoints`.
     pub local: Vec<Endpoint>,
 }
 

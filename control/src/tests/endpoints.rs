@@ -270,3 +270,25 @@ fn a_named_port_is_found_in_a_sidecar_but_not_in_another_init_container() {
 
     assert_eq!(fixture.list("EndpointSlice")[0].list("/ports")[0]["port"], 7000);
 }
+
+#[test]
+fn a_published_unready_address_is_ready_until_its_pod_has_ended() {
+    let mut fixture = Fixture::new(&["a"]);
+    service(&mut fixture, json!({"port": 80}));
+    fixture.change("Service", "web", |web| web.set(&["spec", "publishNotReadyAddresses"], json!(true)));
+    fixture.deployment("web", 1);
+    fixture.converge();
+    let pod = fixture.active()[0].clone();
+
+    fixture.set_pod(&pod, "Running", false);
+    fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(0)));
+    fixture.settle();
+    assert_eq!(
+        fixture.list("EndpointSlice")[0].list("/endpoints")[0]["conditions"],
+        json!({"ready": true, "serving": false, "terminating": true})
+    );
+
+    fixture.change("Pod", pod.name(), |pod| pod.set(&["status", "phase"], json!("Succeeded")));
+    fixture.settle();
+    assert_eq!(endpoints(&fixture), 0);
+}

@@ -87,11 +87,13 @@ fn is_served(view: &View, pod: &Object) -> bool {
     })
 }
 
-/// Whether an EndpointSlice lists the pod as ready.
+/// Whether an EndpointSlice has yet to show that the pod is leaving. A terminating endpoint may get connections
+/// until its pod ends, if it is the last one or its Service publishes unready addresses, so waiting longer is useless.
 fn is_listed(view: &View, pod: &Object) -> bool {
     let uid = pod.uid();
     any(view, EndpointSlice::KIND, pod.namespace(), &[uid.to_string()], |slice| {
-        EndpointSlice::of(slice).endpoints().filter(is_ready).any(|one| one.target_ref().uid() == uid)
+        let mut own = EndpointSlice::of(slice).endpoints().filter(|one| one.target_ref().uid() == uid);
+        own.any(|one| is_ready(&one) && one.conditions().terminating() != Some(true))
     })
 }
 
@@ -130,5 +132,10 @@ mod tests {
         assert!(is_listed(&bed.view(), &web) && !is_listed(&bed.view(), &other));
         bed.change("EndpointSlice", "web-1", |slice| slice.0["endpoints"] = endpoint(false));
         assert!(!is_listed(&bed.view(), &web));
+
+        bed.change("EndpointSlice", "web-1", |slice| {
+            slice.0["endpoints"][0]["conditions"] = json!({"ready": true, "terminating": true});
+        });
+        assert!(!is_listed(&bed.view(), &web), "it stays ready until it has stopped");
     }
 }

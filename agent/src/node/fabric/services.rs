@@ -2,7 +2,7 @@
 //!
 //! Only the Services affected by a change are rebuilt.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use api::network::{ClusterNetwork, Network};
@@ -15,6 +15,11 @@ use crate::store::object_cache::{Key, ObjectCache};
 
 /// The default timeout of session affinity, as in Kubernetes.
 const AFFINITY_SECONDS: u32 = 10_800;
+
+/// Marks a Service that another proxy implements.
+const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// Marks a slice that no Service address leads to.
+const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// The names of the nodes whose pods must not get new connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,13 +47,43 @@ struct Port {
     node_port: Option<u16>,
 }
 
-/// A slice's endpoints: the ready ones with their nodes, and the others.
+/// A slice's endpoints.
 #[derive(PartialEq)]
 pub struct Slice {
     pub service: Key,
     pub ports: Vec<(String, u16)>,
-    pub endpoints: Vec<(Ipv4Addr, String)>,
+    pub endpoints: Vec<Candidate>,
     unready: Vec<Ipv4Addr>,
+}
+
+/// An endpoint that can take connections.
+#[derive(PartialEq)]
+pub struct Candidate {
+    pub address: Ipv4Addr,
+    pub node: String,
+    /// Otherwise it is terminating, and still serving.
+    is_ready: bool,
+}
+
+/// Only the endpoints of the first tier that has any get new connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    Ready,
+    /// A suspected node may be working, whereas a terminating pod is sure to stop.
+    ReadySuspected,
+    Terminating,
+    TerminatingSuspected,
+}
+
+impl Candidate {
+    pub fn tier(&self, is_suspected: bool) -> Tier {
+        match (self.is_ready, is_suspected) {
+            (true, false) => Tier::Ready,
+            (true, true) => Tier::ReadySuspected,
+            (false, false) => Tier::Terminating,
+            (false, true) => Tier::TerminatingSuspected,
+        }
+    }
 }
 
 /// All Services, updated from view to view.
@@ -60,7 +95,7 @@ pub struct Services {
     slices: ObjectCache<Slice>,
     /// The keys of services and their slices.
     slices_of: BTreeSet<(Key, Key)>,
-    /// The names of nodes, and the keys of the slices that have ready endpoints on them.
+    /// The names of nodes, and the keys of the slices that have candidates on them.
     slices_on: BTreeSet<(String, Key)>,
     made: netfabric::Services,
     /// The keys of the Services that must be rebuilt.
@@ -79,7 +114,7 @@ impl Services {
             specs: ObjectCache::of(typed::Service::KIND, move |service| {
                 service_spec(service).filter(|spec| spec.vip != dns)
             }),
-            slices: ObjectCache::of(typed::EndpointSlice::KIND, slice),
+            slices: ObjectCache::of(typed::EndpointSlice::KIND, routed_slice),
             slices_of: BTreeSet::new(),
             slices_on: BTreeSet::new(),
             made: Default::default(),
@@ -101,15 +136,14 @@ impl Services {
         self.slices.follow(view, |key, before, after| {
             if let Some(slice) = before {
                 slices_of.remove(&(slice.service.clone(), key.clone()));
-                slice
-                    .endpoints
-                    .iter()
-                    .for_each(|(_, node)| _ = slices_on.remove(&(node.clone(), key.clone())));
+                for endpoint in &slice.endpoints {
+                    slices_on.remove(&(endpoint.node.clone(), key.clone()));
+                }
                 stale.insert(slice.service.clone());
             }
             if let Some(slice) = after {
                 slices_of.insert((slice.service.clone(), key.clone()));
-                slices_on.extend(slice.endpoints.iter().map(|(_, node)| (node.clone(), key.clone())));
+                slices_on.extend(slice.endpoints.iter().map(|endpoint| (endpoint.node.clone(), key.clone())));
                 stale.insert(slice.service.clone());
             }
         });
@@ -166,7 +200,8 @@ impl Services {
         let slices =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
-        let ready = slices.iter().flat_map(|slice| &slice.endpoints).map(|(address, _)| *address);
+        let candidates = slices.iter().flat_map(|slice| &slice.endpoints);
+let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.address);
         let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
         let network = self.networks.of_service(&spec.network, ready, unready)?;
         let home = (spec.network != NetworkChoice::All).then(|| networks::id(network));
@@ -192,22 +227,33 @@ impl Services {
         network: &Network,
         counts: impl Fn(&str) -> bool,
     ) -> Vec<Endpoint> {
-        let (mut trusted, mut doubtful) = (BTreeSet::new(), BTreeSet::new());
+        let mut tiers: BTreeMap<Tier, BTreeSet<Endpoint>> = BTreeMap::new();
         for slice in slices {
             let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port) else { continue };
-            let within =
-                slice.endpoints.iter().filter(|(address, _)| !self.networks.is_apart(*address, network));
-            for (address, node) in within.filter(|(_, node)| counts(node)) {
-                let set = if self.out.suspected.contains(node) { &mut doubtful } else { &mut trusted };
-                let own = self.own_address.filter(|(listed, _)| listed == address);
-                set.insert(Endpoint { address: own.map_or(*address, |(_, local)| local), port: *port });
+
+            for candidate in &slice.endpoints {
+                if !counts(&candidate.node) || self.networks.is_apart(candidate.address, network) {
+                    continue;
+                }
+
+                let address = match self.own_address {
+                    Some((listed, local)) if listed == candidate.address => local,
+                    _ => candidate.address,
+                };
+                let tier = candidate.tier(self.out.suspected.contains(&candidate.node));
+                tiers.entry(tier).or_default().insert(Endpoint { address, port: *port });
             }
         }
-        if trusted.is_empty() { doubtful } else { trusted }.into_iter().collect()
+
+        tiers.into_values().next().unwrap_or_default().into_iter().collect()
     }
 }
 
 fn service_spec(service: &Object) -> Option<ServiceSpec> {
+    if service.label(PROXY_NAME_LABEL).is_some() {
+        return None;
+    }
+
     let spec = typed::Service::of(service).spec();
     let ports = spec.ports().filter_map(|port| {
         let protocol = match port.protocol() {
@@ -254,13 +300,25 @@ pub fn unready(slice: &Object) -> Vec<Ipv4Addr> {
     typed::EndpointSlice::of(slice).endpoints().filter(|one| !is_ready(one)).filter_map(address).collect()
 }
 
+fn routed_slice(object: &Object) -> Option<Slice> {
+    if object.label(HEADLESS_LABEL).is_some() {
+        return None;
+    }
+
+    slice(object)
+}
+
 pub fn slice(object: &Object) -> Option<Slice> {
     let slice = typed::EndpointSlice::of(object);
     let ports = slice
         .ports()
         .filter_map(|port| Some((port.name().unwrap_or("").to_string(), port_number(port.port()?)?)));
-    let ready = slice.endpoints().filter(is_ready);
-    let endpoints = ready.filter_map(|one| Some((address(one)?, one.node_name().unwrap_or("").to_string())));
+    let usable = slice.endpoints().filter(|one| is_ready(one) || one.serves_while_terminating());
+    let endpoints = usable.filter_map(|one| {
+        let node = one.node_name().unwrap_or("").to_string();
+        Some(Candidate { address: address(one)?, node, is_ready: is_ready(&one) })
+    });
+
     Some(Slice {
         service: service_key(object)?,
         unready: unready(object),

@@ -102,6 +102,42 @@ fn suspected_endpoints_are_a_last_resort_and_dead_ones_are_never_used() {
 }
 
 #[test]
+fn terminating_endpoints_serve_only_where_no_ready_one_does() {
+    let mut cluster = Cluster::new();
+    let terminate = |cluster: &mut Cluster, index: usize, serving: bool| {
+        let conditions = json!({"ready": false, "serving": serving, "terminating": true});
+        cluster.bed.change("EndpointSlice", "web", |slice| slice.0["endpoints"][index]["conditions"] = conditions);
+    };
+
+    terminate(&mut cluster, 0, true);
+    assert_eq!(cluster.used(&[]).0, [2, 3]);
+    assert_eq!(cluster.used(&[2, 3]).0, [2, 3]);
+
+    let services = fresh(&cluster.bed.view()).services.desired("host1");
+    let local = &services.get(&"default/web".into()).unwrap().ports[0].local;
+    assert_eq!(*local, [Endpoint { address: Ipv4Addr::new(10, 42, 1, 2), port: 8080 }]);
+
+    terminate(&mut cluster, 1, true);
+    terminate(&mut cluster, 2, false);
+    assert_eq!(cluster.used(&[]).0, [1, 2]);
+    assert_eq!(cluster.used(&[2]).0, [1]);
+}
+
+#[test]
+fn labels_exclude_a_slice_or_a_service_from_routing() {
+    let mut cluster = Cluster::new();
+    let mut known = fresh(&cluster.bed.view());
+    assert_eq!(known.services.desired("host1").count(), 1);
+
+    cluster.bed.change("EndpointSlice", "web", |slice| slice.set_label("service.kubernetes.io/headless", ""));
+    assert!(cluster.used(&[]).0.is_empty());
+
+    cluster.bed.change("Service", "web", |web| web.set_label("service.kubernetes.io/service-proxy-name", "other"));
+    known.follow(&cluster.bed.view());
+    assert_eq!(known.services.desired("host1").count(), 0);
+}
+
+#[test]
 fn a_recurring_failure_is_logged_once_per_cause() {
     let failure = |uid: &str, reason: &str| Failure {
         subject: Subject::Pod(uid.into()),
@@ -144,7 +180,7 @@ pub(crate) fn random_change(bed: &mut Bed, rng: &mut Rng) {
         0..=2 => {
             let endpoint = |rng: &mut Rng| {
                 let host = rng.below(3) + 1;
-                json!({"addresses": [format!("10.42.{host}.{}", rng.below(3))], "nodeName": format!("host{host}"), "conditions": {"ready": rng.below(4) > 0}})
+                json!({"addresses": [format!("10.42.{host}.{}", rng.below(3))], "nodeName": format!("host{host}"), "conditions": {"ready": rng.below(4) > 0, "terminating": host > 1}})
             };
             let endpoints: Vec<_> = (0..rng.below(4)).map(|_| endpoint(rng)).collect();
             let service = format!("s{}", rng.below(4));

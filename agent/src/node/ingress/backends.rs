@@ -1,9 +1,9 @@
 //! Resolves Ingress backends to endpoints.
 //!
-//! As with Services, pods on dead nodes get no traffic, and pods on suspected nodes get it only if no others
-//! are left.
+//! As with Services, pods on dead nodes get no traffic, and terminating pods and pods on suspected nodes get it
+//! only if no others are left.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::typed::{EndpointSlice, Node, Service, ServicePort};
 use api::{keys, typed};
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::identity::roster;
 use crate::node::fabric::networks::Networks;
-use crate::node::fabric::services::{Slice, slice};
+use crate::node::fabric::services::{Slice, Tier, slice};
 use crate::store::object_cache::{Key, ObjectCache};
 
 pub struct Backends {
@@ -89,23 +89,33 @@ impl Backends {
             };
             (key, port, _) = self.port(namespace, name, &number, read)?;
         }
-        let [mut ready, mut doubtful, mut lost] = [const { Vec::new() }; 3];
+
+let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
+let mut lost = Vec::new();
         let slices =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| *service == key);
         for slice in slices.filter_map(|(_, key)| self.slices.get(key)) {
             let Some((_, number)) = slice.ports.iter().find(|(name, _)| name == port.name()) else {
                 continue;
             };
-            for (address, node) in &slice.endpoints {
-                let list = match self.unhealthy.all().find(|(name, _)| name == node) {
-                    Some((_, Health::Dead)) => &mut lost,
-                    None if !self.suspected.contains(node) => &mut ready,
-                    _ => &mut doubtful,
-                };
-                list.push((address.to_string(), *number));
+            for candidate in &slice.endpoints {
+                let address = (candidate.address.to_string(), *number);
+                let unhealthy = self.unhealthy.all().find(|(name, _)| *name == candidate.node);
+                if let Some((_, Health::Dead)) = unhealthy {
+                    lost.push(address);
+                    continue;
+                }
+
+                let is_suspected = unhealthy.is_some() || self.suspected.contains(&candidate.node);
+                tiers.entry(candidate.tier(is_suspected)).or_default().push(address);
             }
         }
-        if ready.is_empty() { &mut ready } else { &mut lost }.append(&mut doubtful);
+
+        let ready = tiers.pop_first().map(|(_, addresses)| addresses).unwrap_or_default();
+        // A terminating pod on a healthy node is not lost: it finishes the requests that it has.
+        tiers.remove(&Tier::Terminating);
+        lost.extend(tiers.into_values().flatten());
+
         Ok(Endpoints { protocol, ready, lost })
     }
 

@@ -201,7 +201,7 @@ impl Services {
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices: Vec<&Slice> = slices.filter_map(|(_, slice)| self.slices.get(slice)).collect();
         let candidates = slices.iter().flat_map(|slice| &slice.endpoints);
-let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.address);
+        let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.address);
         let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
         let network = self.networks.of_service(&spec.network, ready, unready)?;
         let home = (spec.network != NetworkChoice::All).then(|| networks::id(network));

@@ -106,7 +106,9 @@ fn terminating_endpoints_serve_only_where_no_ready_one_does() {
     let mut cluster = Cluster::new();
     let terminate = |cluster: &mut Cluster, index: usize, serving: bool| {
         let conditions = json!({"ready": false, "serving": serving, "terminating": true});
-        cluster.bed.change("EndpointSlice", "web", |slice| slice.0["endpoints"][index]["conditions"] = conditions);
+        cluster
+            .bed
+            .change("EndpointSlice", "web", |slice| slice.0["endpoints"][index]["conditions"] = conditions);
     };
 
     terminate(&mut cluster, 0, true);
@@ -132,7 +134,9 @@ fn labels_exclude_a_slice_or_a_service_from_routing() {
     cluster.bed.change("EndpointSlice", "web", |slice| slice.set_label("service.kubernetes.io/headless", ""));
     assert!(cluster.used(&[]).0.is_empty());
 
-    cluster.bed.change("Service", "web", |web| web.set_label("service.kubernetes.io/service-proxy-name", "other"));
+    cluster
+        .bed
+        .change("Service", "web", |web| web.set_label("service.kubernetes.io/service-proxy-name", "other"));
     known.follow(&cluster.bed.view());
     assert_eq!(known.services.desired("host1").count(), 0);
 }

@@ -90,8 +90,8 @@ impl Backends {
             (key, port, _) = self.port(namespace, name, &number, read)?;
         }
 
-let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
-let mut lost = Vec::new();
+        let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
+        let mut lost = Vec::new();
         let slices =
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| *service == key);
         for slice in slices.filter_map(|(_, key)| self.slices.get(key)) {

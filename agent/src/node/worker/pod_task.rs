@@ -292,6 +292,10 @@ impl PodTask {
                         let message = format!("{} probe failed: {message}", which.kind.as_str());
                         Report::warning(Pod::KIND, pod, "Unhealthy", &message).send_later(&self.cluster);
                     }
+                    Effect::Warning { which, message } => {
+                        let message = format!("{} probe warning: {message}", which.kind.as_str());
+                        Report::warning(Pod::KIND, pod, "ProbeWarning", &message).send_later(&self.cluster);
+                    }
                     Effect::Restart { which } => stop = Some(stop_unhealthy(pod, &which)),
                 }
             }

@@ -58,12 +58,20 @@ pub struct Running {
     pub was_ready: bool,
 }
 
+/// How a probe succeeded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Success {
+    Plain,
+    /// It may not have checked what its author intended.
+    Warning(String),
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// All containers that run now, no others.
     Running(Vec<Running>),
     /// A probe has ended.
-    Ended { which: ProbeId, outcome: Result<(), String> },
+    Ended { which: ProbeId, outcome: Result<Success, String> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +79,11 @@ pub enum Effect {
     Probe(ProbeId),
     /// The first failure after a success, or one with a new message. It is reported as an event.
     Unhealthy {
+        which: ProbeId,
+        message: String,
+    },
+    /// A success with a new warning. It is reported as an event.
+    Warning {
         which: ProbeId,
         message: String,
     },
@@ -94,7 +107,7 @@ struct Track {
     due: Option<u64>,
     succeeded: u32,
     failed: u32,
-    /// Why it failed last.
+    /// The message of its last failure or warning.
     reason: String,
 }
 
@@ -181,7 +194,7 @@ impl Probes {
         }
     }
 
-    fn ended(&mut self, now: u64, which: ProbeId, outcome: Result<(), String>) -> Vec<Effect> {
+    fn ended(&mut self, now: u64, which: ProbeId, outcome: Result<Success, String>) -> Vec<Effect> {
         let key = (which.container.clone(), which.kind);
         let (Some(timing), Some(tracked)) =
             (self.timings.get(&key).copied(), self.containers.get_mut(&which.container))
@@ -194,12 +207,20 @@ impl Probes {
         let Some(track) = tracked.tracks.get_mut(&which.kind) else { return Vec::new() };
         track.due = Some(now + timing.period_ms);
         match outcome {
-            Ok(()) => {
+            Ok(success) => {
+                let mut effects = Vec::new();
+                if let Success::Warning(message) = success
+                    && track.reason != message
+                {
+                    track.reason.clone_from(&message);
+                    effects.push(Effect::Warning { which: which.clone(), message });
+                }
+
                 (track.succeeded, track.failed) = (track.succeeded.saturating_add(1), 0);
                 if track.succeeded >= timing.successes {
                     tracked.succeeded(now, which.kind);
                 }
-                Vec::new()
+                effects
             }
             Err(message) => {
                 (track.failed, track.succeeded) = (track.failed.saturating_add(1), 0);
@@ -289,7 +310,7 @@ mod tests {
     }
 
     fn ended(kind: Kind, good: bool) -> Input {
-        Input::Ended { which: which(kind), outcome: if good { Ok(()) } else { Err("no".into()) } }
+        Input::Ended { which: which(kind), outcome: if good { Ok(Success::Plain) } else { Err("no".into()) } }
     }
 
     fn begins(kind: Kind) -> Vec<Effect> {
@@ -339,6 +360,18 @@ mod tests {
             [Effect::Restart { which: which(Kind::Liveness) }]
         );
         assert_eq!(probes.handle(5, ended(Kind::Liveness, false)).len(), 1, "counted anew");
+    }
+
+    #[test]
+    fn a_warning_counts_as_a_success_and_is_reported_once() {
+        let mut probes = probes(json!({"readinessProbe": probe(json!({}))}));
+        let warned =
+            Input::Ended { which: which(Kind::Readiness), outcome: Ok(Success::Warning("why".into())) };
+        probes.handle(0, up(0, false));
+
+        assert!(matches!(probes.handle(1, warned.clone())[..], [Effect::Warning { .. }]));
+        assert!(probes.ready("a"));
+        assert_eq!(probes.handle(2, warned), []);
     }
 
     #[test]

@@ -3,22 +3,21 @@
 //! Success is defined as in Kubernetes. [`super::probes`] acts on the result.
 
 mod grpc;
+mod http;
 pub(crate) mod tls;
 
 use std::time::Duration;
 
-use api::typed::{Container, IntOrString, LifecycleHandler, Probe, Scheme};
-use http_body_util::Empty;
-use hyper::Request;
-use hyper_util::rt::TokioIo;
+use api::typed::{Container, IntOrString, LifecycleHandler, Probe};
 use runtime::Runtime;
 use runtime::ids::{ContainerName, PodUid};
 use runtime::spec::ExecSpec;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 
 use super::fields::non_empty;
+use super::probes::Success;
 use crate::clock;
 
 /// How much of a command's output goes into a message.
@@ -35,28 +34,31 @@ pub struct Target {
 }
 
 /// Runs a probe with its timeout. The error is the message of an event.
-pub async fn once(runtime: &Runtime, target: &Target) -> Result<(), String> {
+pub async fn once(runtime: &Runtime, target: &Target) -> Result<Success, String> {
     let seconds = Probe::new(&target.probe).timeout_seconds().max(1).unsigned_abs();
     let timed = tokio::time::timeout(Duration::from_secs(seconds), act(runtime, target)).await;
     timed.unwrap_or_else(|_| Err(format!("no response within {seconds} s")))
 }
 
 /// Runs the action of a probe or hook, without a timeout.
-pub async fn act(runtime: &Runtime, target: &Target) -> Result<(), String> {
-    let (probe, sleep) = (Probe::new(&target.probe), LifecycleHandler::new(&target.probe).sleep());
-    match () {
-        () if probe.exec().exists() => exec(runtime, target).await,
-        () if probe.http_get().exists() => http(target).await,
-        () if probe.grpc().exists() => {
-            let port = Value::from(probe.grpc().port());
-            grpc::check(connect(target, "", IntOrString::new(&port)).await?, target).await
-        }
-        () if let Some(Ok(seconds)) = sleep.seconds().map(u64::try_from) => {
-            tokio::time::sleep(Duration::from_secs(seconds)).await;
-            Ok(())
-        }
-        () => connect(target, probe.tcp_socket().host(), probe.tcp_socket().port()).await.map(drop),
+pub async fn act(runtime: &Runtime, target: &Target) -> Result<Success, String> {
+    let probe = Probe::new(&target.probe);
+    let sleep = LifecycleHandler::new(&target.probe).sleep();
+
+    if probe.exec().exists() {
+        exec(runtime, target).await?;
+    } else if probe.http_get().exists() {
+        return http::check(target).await;
+    } else if probe.grpc().exists() {
+        let port = Value::from(probe.grpc().port());
+        grpc::check(connect(target, "", IntOrString::new(&port)).await?, target).await?;
+    } else if let Some(Ok(seconds)) = sleep.seconds().map(u64::try_from) {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+    } else {
+        connect(target, probe.tcp_socket().host(), probe.tcp_socket().port()).await?;
     }
+
+    Ok(Success::Plain)
 }
 
 async fn connect(target: &Target, host: &str, wanted: IntOrString<'_>) -> Result<TcpStream, String> {
@@ -71,49 +73,6 @@ fn port(container: Container<'_>, port: IntOrString<'_>) -> Option<u16> {
     let Some(text) = port.as_str() else { return u16::try_from(port.as_int()?).ok() };
     let named = container.ports().find(|port| non_empty(port.name()) == Some(text));
     named.and_then(|port| u16::try_from(port.container_port()).ok()).or_else(|| text.parse().ok())
-}
-
-async fn http(target: &Target) -> Result<(), String> {
-    let get = Probe::new(&target.probe).http_get();
-    let stream = connect(target, get.host(), get.port()).await?;
-    match get.scheme() == Scheme::HTTPS {
-        true => http_get(target, tls::over(stream, &target.address).await?).await,
-        false => http_get(target, stream).await,
-    }
-}
-
-async fn http_get(target: &Target, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), String> {
-    let get = Probe::new(&target.probe).http_get();
-    let broken = |error: hyper::Error| format!("HTTP: {error}");
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(broken)?;
-    let mut request = Request::get(get.path().unwrap_or("/")).header("user-agent", "skein-probe");
-    let mut host = target.address.as_str();
-    for header in get.http_headers() {
-        let (name, value) = (header.name(), header.value());
-        if name.eq_ignore_ascii_case("host") {
-            host = value;
-        } else {
-            request = request.header(name, value);
-        }
-    }
-    let request = request.header("host", host).body(Empty::<bytes::Bytes>::new());
-    let request = request.map_err(|error| error.to_string())?;
-    let response = sender.send_request(request);
-    tokio::pin!(connection, response);
-    let answer = tokio::select! {
-        answer = &mut response => answer,
-        // A server may close the connection right after its response.
-        ended = &mut connection => match ended {
-            Ok(()) => response.await,
-            Err(error) => Err(error),
-        },
-    };
-    let answer = answer.map_err(broken)?;
-    match answer.status().as_u16() {
-        200..400 => Ok(()),
-        status => Err(format!("HTTP status {status}")),
-    }
 }
 
 async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {

@@ -79,7 +79,7 @@ pub(crate) fn is_supported(text: &str) -> bool {
 
 /// The host ports of a pod's containers.
 pub fn of_host(pod: &Object) -> impl Iterator<Item = u16> {
-    let ports = Pod::of(pod).spec().containers().flat_map(|container| container.ports());
+    let ports = Pod::of(pod).spec().ports();
     ports.filter_map(|port| u16::try_from(port.host_port()).ok()).filter(|number| *number > 0)
 }
 

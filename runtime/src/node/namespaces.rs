@@ -22,6 +22,10 @@ use images::files;
 /// OCI type and the file's name in /proc/PID/ns (and in our run directory, followed by `ns`).
 const SHARED: [(LinuxNamespaceType, &str); 3] = [(Network, "net"), (Uts, "uts"), (Ipc, "ipc")];
 
+#[derive(Debug, thiserror::Error)]
+#[error("sysctl {0}")]
+pub(super) struct SysctlError(String);
+
 /// The OCI type and path of each of the pod's namespaces, except those shared with the host.
 pub(super) fn of_pod(paths: &Paths, spec: &PodSpec) -> Vec<(LinuxNamespaceType, PathBuf)> {
     let of_host = |kind| spec.host_network && kind == Network || spec.host_ipc && kind == Ipc;
@@ -110,8 +114,9 @@ fn make(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) ->
         let _ = set_sysctl("net.ipv4.ip_unprivileged_port_start", "0");
     }
     for (name, value) in &spec.sysctls {
-        set_sysctl(name, value)
-            .map_err(|error| io::Error::new(error.kind(), format!("sysctl {name}={value}: {error}")))?;
+        if let Err(cause) = set_sysctl(name, value) {
+            return Err(io::Error::new(cause.kind(), SysctlError(format!("{name}={value}: {cause}"))));
+        }
     }
     for (kind, target) in all {
         let file = SHARED.iter().find(|(known, _)| known == kind).map_or("", |(_, file)| file);

@@ -42,6 +42,19 @@ pub enum SandboxError {
     Cgroup(#[from] CgroupError),
 }
 
+impl SandboxError {
+    /// The cause, if the kernel does not know one of the pod's sysctls or refuses its value.
+    pub fn refused_sysctl(&self) -> Option<&io::Error> {
+        use io::ErrorKind::{InvalidInput, NotFound, PermissionDenied};
+
+        let SandboxError::Io { source, .. } = self else { return None };
+        let is_sysctl = source.get_ref()?.is::<namespaces::SysctlError>();
+        let is_permanent = matches!(source.kind(), InvalidInput | NotFound | PermissionDenied);
+
+        (is_sysctl && is_permanent).then_some(source)
+    }
+}
+
 impl Runtime {
     /// Creates a pod's sandbox. Idempotent. After `ShimLost` or a reboot, it starts a new shim and keeps
     /// volumes and logs.

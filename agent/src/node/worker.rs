@@ -16,6 +16,7 @@ pub(crate) mod probes;
 pub(crate) mod probing;
 mod readiness_gates;
 mod references;
+mod rejection;
 mod replaced;
 mod shared;
 pub(crate) mod spec;

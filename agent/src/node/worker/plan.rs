@@ -1,6 +1,8 @@
 //! Computes the next action for a pod on this node (start, restart with back-off, stop or remove) as a pure
 //! function of its desired and actual state.
 
+use std::collections::BTreeMap;
+
 use api::containers::lifecycle;
 use api::typed::{Container, Pod, RestartPolicy};
 use api::{Object, containers};
@@ -54,6 +56,16 @@ pub enum ContainerState {
     },
 }
 
+/// What the pod's task is doing about a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Activity {
+    /// Its image and volumes are being prepared, or its `postStart` hook is running.
+    Starting,
+    /// Its start has failed, and is retried later.
+    Delayed,
+    Stopping,
+}
+
 /// The pod's state on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Facts {
@@ -72,7 +84,15 @@ pub struct Facts {
     /// The processes of a running Docker-style container are frozen at a user's request.
     pub paused: bool,
     pub containers: Vec<ContainerFact>,
+    /// By the container's name.
+    pub activities: BTreeMap<String, Activity>,
     pub now: i64,
+}
+
+impl Facts {
+    fn has_activity(&self, wanted: Activity) -> bool {
+        self.activities.values().any(|activity| *activity == wanted)
+    }
 }
 
 /// A smaller step of the wall clock merely lengthens a back-off.
@@ -91,7 +111,7 @@ pub enum Step {
     Start { container: String, attempt: u32 },
     /// Remove a container that a previous agent created only partly.
     Discard { container: String },
-    /// Stop all running containers within this many seconds.
+    /// Stop these containers within this many seconds. It may be repeated while they are stopping.
     Stop { containers: Vec<String>, grace_seconds: i64 },
     /// Release everything but the logs and exit records of a pod that will not run again.
     Release,
@@ -150,11 +170,23 @@ fn first_attempt(pod: &Object, name: &str) -> u32 {
 
 /// Decides for a pod that should run here; `None` when its object is gone.
 pub fn next(pod: Option<&Object>, facts: &Facts) -> Step {
-    let step = reconcile(pod, facts);
-    match pod.is_some_and(|pod| wants_pause(pod, facts)) {
-        paused if paused != facts.paused && matches!(step, Step::Wait { .. }) => Step::Pause(paused),
-        _ => step,
+    let is_busy = facts.has_activity(Activity::Starting) || facts.has_activity(Activity::Stopping);
+    let paused = pod.is_some_and(|pod| wants_pause(pod, facts));
+
+    match reconcile(pod, facts) {
+        Step::Wait { .. } if paused != facts.paused && !is_busy => Step::Pause(paused),
+        step @ (Step::Start { .. } | Step::Discard { .. } | Step::Stop { .. } | Step::Wait { .. }) => step,
+        // The other steps change the whole pod.
+        _ if is_busy => Step::Wait { until: None },
+        step => step,
     }
+}
+
+/// Whether all containers of the pod are to stop, and none is to start.
+pub fn stops_all(pod: Option<&Object>, facts: &Facts) -> bool {
+    pod.is_none_or(|pod| {
+        is_terminal(pod) || containers::stopped(pod).is_some() || facts.shutdown || over(pod, facts)
+    })
 }
 
 /// Whether a user has paused the attempt that is running.
@@ -220,7 +252,7 @@ fn stop(pod: Option<&Object>, facts: &Facts, grace_seconds: i64) -> Option<Step>
     (!containers.is_empty()).then_some(Step::Stop { containers, grace_seconds })
 }
 
-/// Whether a stop with this grace period must be abandoned for one with a shorter period.
+/// Whether a stop with this grace period must be cut short.
 pub fn shortens_grace(pod: Option<&Object>, grace_seconds: i64) -> bool {
     let Some(pod) = pod else { return grace_seconds > 0 };
     pod.is_deleting() && deletion_grace(pod) < grace_seconds
@@ -296,17 +328,19 @@ fn run(pod: &Object, facts: &Facts) -> Step {
         match consider(pod, name, init_policy(policy, container), facts) {
             Considered::Done => {}
             Considered::Do(step) => return step,
+            Considered::Starting => return Step::Wait { until: earliest },
             Considered::Later(until)
                 if is_sidecar(container) && (main_started || has_started(name, facts)) =>
             {
                 earliest = earliest.into_iter().chain(until).min();
             }
-            Considered::Later(until) => return Step::Wait { until },
+            Considered::Later(until) => return Step::Wait { until: earliest.into_iter().chain(until).min() },
         }
     }
     for container in spec.containers() {
         match consider(pod, container.name(), policy, facts) {
             Considered::Do(step) => return step,
+            Considered::Starting => return Step::Wait { until: earliest },
             Considered::Later(until) => earliest = earliest.into_iter().chain(until).min(),
             Considered::Done => {}
         }
@@ -338,14 +372,26 @@ fn has_started(name: &str, facts: &Facts) -> bool {
 
 enum Considered {
     Do(Step),
+    /// The containers after it wait for its start, as in Kubernetes.
+    Starting,
     Later(Option<i64>),
     /// Exited, and will not be restarted.
     Done,
 }
 
 fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) -> Considered {
+    match facts.activities.get(name) {
+        Some(Activity::Starting) => return Considered::Starting,
+        Some(Activity::Delayed | Activity::Stopping) => return Considered::Later(None),
+        None => {}
+    }
+
     let start = |attempt| Considered::Do(Step::Start { container: name.into(), attempt });
     let Some(found) = facts.containers.iter().find(|container| container.name == name) else {
+        // A first start may change the ownership of the pod's volumes, which must not overlap with another start.
+        if facts.has_activity(Activity::Starting) {
+            return Considered::Later(None);
+        }
         return start(first_attempt(pod, name));
     };
     match found.state {

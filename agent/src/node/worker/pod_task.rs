@@ -1,7 +1,8 @@
 //! The reconciliation loop of one pod: observes its state, carries out [`plan`] and reports the status, on
 //! every change.
 //!
-//! Failed actions are retried after a delay.
+//! The loop never waits for a container: starts, stops, hooks and probes run in tasks of their own. Failed
+//! actions are retried after a delay.
 
 mod admission;
 mod docker_style;
@@ -9,44 +10,46 @@ mod enforcement;
 mod error;
 mod health;
 mod hooks;
+mod launch;
 mod lookups;
 mod observing;
 mod pulling;
 mod reporting;
 mod sandbox;
+mod starting;
+mod stopping;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::typed::Pod;
 use api::{Object, containers};
 use runtime::ids::{ContainerName, PodUid};
-use runtime::spec::ContainerSpec;
-use runtime::state::{ContainerStatus, Exit, ExitReason, PodState};
-use runtime::{PrepareError, StartError};
-use tokio::sync::{Notify, mpsc, watch};
-use tracing::{debug, info, warn};
+use runtime::state::{Exit, PodState};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tracing::{debug, info};
 
 use super::fields::{self, has_ended, termination_grace};
-use super::plan::{self, Step};
+use super::lost;
+use super::plan::{self, Facts, Step};
 use super::probes::{Effect, Input, ProbeId, Probes};
 use super::probing;
 use super::shared::Shared;
-use super::status::{self, Reason, Waiting};
+use super::status::{self, Waiting};
 use super::tokens::PodTokens;
-use super::{claims, lost, spec};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::Report;
-use crate::node::fabric::FabricError;
 use crate::node::worker::PodHost;
 use crate::objects::Target;
-use crate::objects::sealed::Opener;
 use crate::store::{Subscription, TransactionBuilder, decode_object};
 use error::{ActError, failed};
-use observing::{attached_before, facts, ran_for, running};
-use pulling::Pulling;
+use lookups::Lookups;
+use observing::{attached_before, facts, running, running_states};
+use starting::{Starts, Work};
+use stopping::{Stops, Turn};
 
 /// The longest delay before a failed action is retried.
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -74,8 +77,8 @@ pub struct PodTask {
     deletion_seen: Option<jiff::Timestamp>,
     /// How often the pod has been thawed.
     thaws: u32,
-    /// The failure that was logged last; it is not logged again.
-    logged: Option<String>,
+    /// The failure that was logged last, for each container and for the whole pod. It is not logged again.
+    logged: BTreeMap<Option<String>, String>,
     /// The last object seen: a pod whose object is gone still has a name for messages.
     last: Option<Object>,
     waiting: BTreeMap<String, Waiting>,
@@ -88,6 +91,7 @@ pub struct PodTask {
     earlier: BTreeMap<String, Exit>,
     /// Restarts in a row of each container, for its back-off.
     streaks: BTreeMap<String, u32>,
+    /// Failures in a row of the steps that concern the whole pod.
     failures: u32,
     /// Messages about exceeded storage limits.
     excess: mpsc::Receiver<String>,
@@ -103,9 +107,13 @@ pub struct PodTask {
     results: Vec<Input>,
     /// A hash of the files in each container's generated volumes.
     file_hashes: BTreeMap<ContainerName, u64>,
-    /// Reads the Secrets that the pod names.
-    opener: Opener,
-    pulling: Pulling,
+    /// Held by the task that updates those files.
+    updating_files: Arc<Mutex<()>>,
+    starts: Starts,
+    ended_starts: mpsc::UnboundedReceiver<Box<starting::Ended>>,
+    start_ended: mpsc::UnboundedSender<Box<starting::Ended>>,
+    stops: Stops,
+    lookups: Lookups,
     tokens: PodTokens,
 }
 
@@ -119,8 +127,12 @@ impl PodTask {
         let wake = shared.of(&uid);
         let (probe_ended, ended_probes) = mpsc::unbounded_channel();
         let excess = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
+        let (start_ended, ended_starts) = mpsc::unbounded_channel();
+        let tokens = PodTokens::start(&host, &uid, pod.clone(), wake.clone());
+
         PodTask {
-            tokens: PodTokens::start(&host, &uid, pod.clone(), wake.clone()),
+            lookups: Lookups::new(host.clone(), tokens.reader()),
+            tokens,
             cluster: host.cluster.clone(),
             changes: host.cluster.store.subscribe(),
             follows_all_images: false,
@@ -134,7 +146,7 @@ impl PodTask {
             is_saved: false,
             deletion_seen: None,
             thaws: 0,
-            logged: None,
+            logged: BTreeMap::new(),
             last: None,
             waiting: BTreeMap::new(),
             refused: None,
@@ -153,8 +165,11 @@ impl PodTask {
             probe_ended,
             results: Vec::new(),
             file_hashes: BTreeMap::new(),
-            opener: Opener::default(),
-            pulling: Pulling::default(),
+            updating_files: Arc::default(),
+            starts: Starts::default(),
+            ended_starts,
+            start_ended,
+            stops: Stops::default(),
         }
     }
 
@@ -169,90 +184,169 @@ impl PodTask {
             self.set_cpu_weight().await;
         }
         self.subscribe();
-        loop {
-            // This pass reads everything that has changed so far.
-            self.changes.view();
-            (self.is_held, self.needs_retry) = (false, false);
-            let stored = self.pod.borrow_and_update().clone();
-            let state = self.host.runtime.pod(&self.uid).await;
-            let pod = self.effective(stored, state.as_ref());
-            let gone = pod.is_none();
-            if let Some(pod) = &pod {
-                self.last = Some(pod.clone());
-                self.forget_failures_if_stopped(pod);
-                self.start_after_boot(pod, state.as_ref()).await;
+
+        while self.pass().await.is_continue() {}
+    }
+
+    /// Observes the pod, reports its status, and takes one step or waits. Breaks once the pod is gone.
+    async fn pass(&mut self) -> ControlFlow<()> {
+        while let Ok(ended) = self.ended_starts.try_recv() {
+            self.finish_start(*ended).await;
+        }
+
+        // This pass reads everything that has changed so far.
+        self.changes.view();
+        self.is_held = false;
+        self.needs_retry = false;
+
+        let stored = self.pod.borrow_and_update().clone();
+        let state = self.host.runtime.pod(&self.uid).await;
+        let state = state.as_ref();
+        let pod = self.effective(stored, state);
+        let pod = pod.as_ref();
+
+        self.starts.follow(state, clock::millis());
+        self.stops.follow(state);
+        if let Some(pod) = pod {
+            self.last = Some(pod.clone());
+            self.forget_failures_if_stopped(pod);
+            self.start_after_boot(pod, state).await;
+        }
+
+        if state.is_some() && self.host.runtime.is_frozen(&self.uid) {
+            self.while_frozen(pod).await;
+            return ControlFlow::Continue(());
+        }
+        self.follow_thaws(pod);
+
+        let mut facts = self.facts(pod, state);
+        let deadline = pod.and_then(|pod| local_deadline(pod, facts.now));
+        let is_late = deadline.is_some_and(|at| at <= facts.now);
+        if self.fail_if_due(pod, state, is_late).await {
+            return ControlFlow::Continue(());
+        }
+        if plan::stops_all(pod, &facts) {
+            self.starts.cancel_all();
+        }
+
+        let visible = state.map(|state| self.starts.visible(state));
+        self.check_health(pod, visible.as_ref());
+        self.probe(pod.filter(|_| !facts.paused), visible.as_ref());
+
+        let step = self.next_step(pod, &mut facts);
+        // Before the status is written, which takes long without a quorum.
+        self.begin_stops(&step, pod, state, &facts);
+        if let Some(pod) = pod {
+            self.maintain(pod, visible.as_ref(), &facts).await;
+        }
+
+        match step {
+            Step::Wait { .. } if pod.is_none() && !facts.known && self.starts.is_idle() => {
+                return ControlFlow::Break(());
             }
-            if state.is_some() && self.host.runtime.is_frozen(&self.uid) {
-                self.while_frozen(pod.as_ref()).await;
-                continue;
+            Step::Wait { until } => self.pause(until.into_iter().chain(deadline).min()).await,
+            Step::Stop { .. } => self.pause(deadline).await,
+            step => self.take_step(&step, pod, visible.as_ref()).await,
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn facts(&self, pod: Option<&Object>, state: Option<&PodState>) -> Facts {
+        let first = pod.and_then(|pod| status::first(pod, state));
+
+        let mut facts = facts(pod, state, &self.streaks, clock::wall().as_millisecond());
+        facts.sandboxed &= self.attached;
+        facts.attached = facts.sandboxed;
+        facts.paused = first.is_some_and(|first| self.is_paused(first));
+        facts.shutdown = pod.is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
+        facts
+    }
+
+    /// Marks the pod as failed if it is lost, evicted or past its deadline, and returns whether it is.
+    async fn fail_if_due(&mut self, pod: Option<&Object>, state: Option<&PodState>, is_late: bool) -> bool {
+        let eviction = self.take_eviction(pod).await;
+        let Some(pod) = pod.filter(|pod| !plan::is_terminal(pod)) else { return false };
+
+        let (reason, message) = if lost::would_run_again(pod, state) {
+            (lost::REASON, lost::MESSAGE)
+        } else if let Some(message) = &eviction {
+            ("Evicted", message.as_str())
+        } else if is_late {
+            ("DeadlineExceeded", DEADLINE_MESSAGE)
+        } else {
+            return false;
+        };
+
+        self.fail(pod, reason, message).await;
+        true
+    }
+
+    /// Completes the facts with the effects of the probes, and plans.
+    fn next_step(&mut self, pod: Option<&Object>, facts: &mut Facts) -> Step {
+        facts.activities = self.stops.activities().chain(self.starts.activities()).collect();
+        for container in &mut facts.containers {
+            let runs = matches!(container.state, plan::ContainerState::Running { .. });
+            container.started = runs && self.probes.started(&container.name);
+        }
+
+        match plan::next(pod, facts) {
+            Step::Sandbox | Step::Start { .. } if pod.is_some_and(|pod| !self.may_start(pod)) => {
+                self.is_held = true;
+                Step::Wait { until: None }
             }
-            self.follow_thaws(pod.as_ref());
-            let now = clock::wall().as_millisecond();
-            let deadline = pod.as_ref().and_then(|pod| local_deadline(pod, now));
-            let mut facts = facts(pod.as_ref(), state.as_ref(), &self.streaks, now);
-            facts.sandboxed &= self.attached;
-            facts.attached = facts.sandboxed;
-            let first = pod.as_ref().and_then(|pod| status::first(pod, state.as_ref()));
-            facts.paused = first.is_some_and(|first| self.is_paused(first));
-            facts.shutdown = pod.as_ref().is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
-            let exceeded = self.take_eviction(pod.as_ref()).await.map(|message| ("Evicted", message));
-            let late =
-                deadline.filter(|at| *at <= facts.now).map(|_| ("DeadlineExceeded", DEADLINE_MESSAGE.into()));
-            let is_lost = pod.as_ref().is_some_and(|pod| lost::would_run_again(pod, state.as_ref()));
-            let lost = is_lost.then(|| (lost::REASON, lost::MESSAGE.into()));
-            if let Some(pod) = pod.as_ref().filter(|pod| !plan::is_terminal(pod))
-                && let Some((reason, message)) = lost.or(exceeded).or(late)
+            step => step,
+        }
+    }
+
+    fn begin_stops(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>, facts: &Facts) {
+        let Step::Stop { containers, grace_seconds } = step else { return };
+
+        for container in running_states(state) {
+            if containers.iter().any(|name| name == container.name.as_str()) {
+                self.stop(pod, container, *grace_seconds, Turn::Now);
+            } else if plan::stops_all(pod, facts) {
+                // As in Kubernetes, a sidecar's hook and grace period begin with those of the other containers.
+                self.stop(pod, container, *grace_seconds, Turn::AfterOthers);
+            }
+        }
+    }
+
+    /// Updates the pod's status, networks and generated files.
+    async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &Facts) {
+        self.report(pod, state).await;
+        self.report_back_off(pod, facts);
+        self.follow_networks(pod, state).await;
+        self.follow_files(pod, state).await;
+
+        if docker_style::is_due_for_removal(pod) {
+            self.remove_object(pod).await;
+        }
+    }
+
+    async fn take_step(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>) {
+        let began = clock::millis();
+        let acted = self.act(step, pod).await;
+        let took_ms = clock::millis().saturating_sub(began);
+        debug!(pod = %self.title(), ?step, took_ms, done = acted.is_ok(), "step");
+
+        match acted {
+            Ok(()) => {
+                self.failures = 0;
+                self.logged.remove(&None);
+            }
+            Err(ActError::ImagePending) => {}
+            Err(error)
+                if let Some(pod) = pod
+                    && let Some((reason, message)) = self.rejection(pod, &error) =>
             {
                 self.fail(pod, reason, &message).await;
-                continue;
             }
-            self.check_health(pod.as_ref(), state.as_ref());
-            let failing = self.probe(pod.as_ref().filter(|_| !facts.paused), state.as_ref()).await;
-            for container in &mut facts.containers {
-                let runs = matches!(container.state, plan::ContainerState::Running { .. });
-                container.started = runs && self.probes.started(&container.name);
-            }
-            let step = match (plan::next(pod.as_ref(), &facts), failing) {
-                (Step::Wait { .. } | Step::Start { .. }, Some(stop)) => stop,
-                (Step::Sandbox | Step::Start { .. }, _)
-                    if pod.as_ref().is_some_and(|pod| !self.may_start(pod)) =>
-                {
-                    self.is_held = true;
-                    Step::Wait { until: None }
+            Err(error) => {
+                self.record_failure(None, &error).await;
+                if let (ActError::Container { .. }, Some(pod)) = (&error, pod) {
+                    self.report(pod, state).await;
                 }
-                (step, _) => step,
-            };
-            if let Some(pod) = &pod {
-                self.report(pod, state.as_ref()).await;
-                self.report_back_off(pod, &facts);
-                self.follow_networks(pod, state.as_ref()).await;
-                self.follow_files(pod, state.as_ref()).await;
-            }
-            if let Some(pod) = pod.as_ref().filter(|pod| docker_style::is_due_for_removal(pod)) {
-                self.remove_object(pod).await;
-            }
-            match step {
-                Step::Wait { .. } if gone && !facts.known => return,
-                Step::Wait { until } => self.pause(until.into_iter().chain(deadline).min()).await,
-                step => {
-                    let began = clock::millis();
-                    let acted = self.act(&step, pod.as_ref()).await;
-                    let took_ms = clock::millis().saturating_sub(began);
-                    debug!(pod = %self.title(), ?step, took_ms, done = acted.is_ok(), "step");
-                    match acted {
-                        Ok(()) => (self.failures, self.logged) = (0, None),
-                        Err(ActError::ImagePending) => {}
-                        Err(ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken {
-                            owner,
-                            ..
-                        }))) if let Some(pod) = &pod
-                            && let Some(message) = self.port_conflict(pod, &owner) =>
-                        {
-                            self.fail(pod, "NodePorts", &message).await
-                        }
-                        Err(error) => self.back_off(error).await,
-                    }
-                }
+                self.back_off().await;
             }
         }
     }
@@ -263,27 +357,30 @@ impl PodTask {
             return self.wait_for_change(RETRY_MAX).await;
         }
         info!(pod = %self.title(), "killing a frozen pod that has been replaced");
+        self.starts.cancel_all();
         if let Err(error) = self.act(&Step::Remove, pod).await {
-            self.back_off(error).await;
+            self.record_failure(None, &error).await;
+            self.back_off().await;
         }
     }
 
-    /// Runs the probes that are due. Returns the step that stops a container which has failed one.
-    async fn probe(&mut self, pod: Option<&Object>, state: Option<&PodState>) -> Option<Step> {
+    /// Runs the probes that are due, and stops the containers that have failed one.
+    fn probe(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
         let Some(pod) = pod.filter(|pod| !has_ended(pod)) else {
             // The probes of a pod that has ended must not wake this task.
             (self.probes, self.probed) = (Probes::default(), None);
-            return None;
+            return;
         };
         if self.probed.as_deref() != Some(pod.uid()) {
             (self.probes, self.probed) = (Probes::of(pod), Some(pod.uid().to_string()));
         }
         let mut inputs = vec![Input::Running(running(pod, state))];
+        inputs.extend(self.stops.probe_inputs());
         inputs.append(&mut self.results);
         while let Ok(ended) = self.ended_probes.try_recv() {
             inputs.push(ended);
         }
-        let mut stop = None;
+
         for input in inputs {
             for effect in self.probes.handle(clock::millis(), input) {
                 match effect {
@@ -296,11 +393,24 @@ impl PodTask {
                         let message = format!("{} probe warning: {message}", which.kind.as_str());
                         Report::warning(Pod::KIND, pod, "ProbeWarning", &message).send_later(&self.cluster);
                     }
-                    Effect::Restart { which } => stop = Some(stop_unhealthy(pod, &which)),
+                    Effect::Restart { which } => self.stop_unhealthy(pod, state, &which),
                 }
             }
         }
-        stop
+    }
+
+    /// The probe's grace period overrides the pod's.
+    fn stop_unhealthy(&mut self, pod: &Object, state: Option<&PodState>, which: &ProbeId) {
+        // The plan stops the containers of a deleted pod, in their order.
+        if pod.is_deleting() {
+            return;
+        }
+
+        let probe = which.kind.of(fields::container(pod, &which.container));
+        let grace_seconds = probe.termination_grace_period_seconds().unwrap_or(termination_grace(pod));
+        if let Some(container) = running_states(state).find(|one| one.name.as_str() == which.container) {
+            self.stop(Some(pod), container, grace_seconds, Turn::Now);
+        }
     }
 
     fn begin_probe(&self, pod: &Object, which: ProbeId) {
@@ -325,6 +435,7 @@ impl PodTask {
             .next()
             .into_iter()
             .chain(check)
+            .chain(self.starts.next_retry_ms())
             .min()
             .map(|due| Duration::from_millis(due.saturating_sub(clock::millis())));
         let wait = probe.map_or(wait, |probe| probe.min(wait));
@@ -334,14 +445,15 @@ impl PodTask {
     async fn wait_for_change(&mut self, at_most: Duration) {
         self.subscribe();
         tokio::select! {
-            () = tokio::time::sleep(at_most) => {}
-            () = self.wake.notified() => {}
-            Ok(()) = self.changes.changed() => {}
-            Some(ended) = self.ended_probes.recv() => self.results.push(ended),
+            // Changes come first, because the next pass would consume them without retrying the failed starts.
+            biased;
+            Ok(()) = self.pod.changed() => self.starts.retry_now(),
+            Ok(()) = self.changes.changed() => self.starts.retry_now(),
             Some(message) = self.excess.recv() => self.exceeded = Some(message),
-            changed = self.pod.changed() => if changed.is_err() {
-                tokio::time::sleep(at_most).await;
-            },
+            () = self.wake.notified() => self.starts.retry_now(),
+            Some(ended) = self.ended_starts.recv() => self.finish_start(*ended).await,
+            Some(ended) = self.ended_probes.recv() => self.results.push(ended),
+            () = tokio::time::sleep(at_most) => {}
         }
     }
 
@@ -351,45 +463,30 @@ impl PodTask {
         known.map_or(self.uid.as_str().to_string(), |pod| format!("{}/{}", pod.namespace(), pod.name()))
     }
 
-    async fn back_off(&mut self, error: ActError) {
-        if self.logged.replace(error.to_string()) != Some(error.to_string()) {
-            warn!(pod = %self.title(), %error, "pod sync failed; retrying");
-        }
-        self.report_failure(&error).await;
-        self.failures = (self.failures + 1).min(8);
-        let wait = Duration::from_millis(100 << self.failures).min(RETRY_MAX);
-        self.wait_for_change(wait).await;
+    async fn back_off(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+        self.wait_for_change(retry_delay(self.failures)).await;
     }
 
     async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActError> {
         let runtime = &self.host.runtime;
+        let present = || pod.ok_or_else(|| failed("the pod was removed"));
+
         match step {
             Step::Sandbox if let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) => {
                 self.sandbox_or_reason(pod).await
             }
-            Step::Sandbox => self.sandbox(pod.ok_or_else(|| failed("the pod was removed"))?).await,
-            Step::Create => self.create(pod.ok_or_else(|| failed("the pod was removed"))?).await,
-            Step::Pause(paused) => {
-                self.set_paused(pod.ok_or_else(|| failed("the pod was removed"))?, *paused).await
-            }
+            Step::Sandbox => self.sandbox(present()?).await,
+            Step::Create => self.create(present()?).await,
+            Step::Pause(paused) => self.set_paused(present()?, *paused).await,
             Step::Start { container, attempt } => {
-                let pod = pod.ok_or_else(|| failed("the pod was removed"))?.clone();
-                self.start(&pod, container, *attempt).await
+                self.begin_start(present()?, container, Work::Start { attempt: *attempt }).await;
+                Ok(())
             }
             Step::Discard { container } => {
-                let name = ContainerName::new(container.as_str()).map_err(failed)?;
-                runtime.remove_container(&self.uid, &name).await.map_err(failed)
+                self.begin_start(present()?, container, Work::Discard).await;
+                Ok(())
             }
-            Step::Stop { containers, grace_seconds } => tokio::select! {
-                stopped = self.resume_and_stop(pod, containers, *grace_seconds) => {
-                    // Until the pod is deleted, its unsent writes wait for the server to return.
-                    if stopped.is_err() && self.pod.borrow().as_ref().is_none_or(Object::is_deleting) {
-                        runtime.abort_nfs_requests(&self.uid).await;
-                    }
-                    stopped
-                }
-                () = self.grace_shortened(*grace_seconds) => Ok(()),
-            },
             Step::Release => {
                 self.host.fabric.detach(self.uid.as_str()).await;
                 runtime.release_pod(&self.uid).await.map_err(failed)?;
@@ -408,77 +505,7 @@ impl PodTask {
                 Ok(())
             }
             Step::Forget => self.forget().await,
-            Step::Wait { .. } => Ok(()),
-        }
-    }
-
-    /// Gets the volumes and the image that an attempt needs, and builds its spec.
-    async fn container_spec(
-        &mut self,
-        pod: &Object,
-        name: &str,
-        attempt: u32,
-    ) -> Result<ContainerSpec, ActError> {
-        let problem = |reason, message| ActError::Container { name: name.into(), reason, message };
-        let located = claims::located(&self.host.objects, &self.host.runtime, pod).await;
-        let pod = &located.map_err(|message| match self.awaits_volume(pod) {
-            true => failed(message),
-            false => problem(Reason::CreateContainerConfigError, message),
-        })?;
-        let container = fields::container(pod, name);
-        let image = self.image(pod, name, container).await?;
-        let unready =
-            |error: &dyn std::fmt::Display| problem(Reason::CreateContainerConfigError, error.to_string());
-        self.load_data_keys(pod).await.map_err(|error| unready(&error))?;
-        self.tokens.settled().await;
-        self.with_context(pod, |context| spec::container(pod, container, attempt, image, context))
-            .map_err(|error| unready(&error))
-    }
-
-    async fn start(&mut self, pod: &Object, name: &str, attempt: u32) -> Result<(), ActError> {
-        let problem = |reason, message| ActError::Container { name: name.into(), reason, message };
-        let mut spec = self.container_spec(pod, name, attempt).await?;
-        if self.cluster.config.single_process_oom_kill {
-            spec.resources.oom_kills_all = false;
-        }
-        if let Some(state) = self.host.runtime.pod(&self.uid).await
-            && let Some(ended) = state.containers.iter().find(|state| state.name.as_str() == name)
-            && let ContainerStatus::Exited(exit) = &ended.status
-            // The record of a created container has the number of its first attempt.
-            && ended.attempt != attempt
-        {
-            self.earlier.insert(name.into(), exit.clone());
-            if exit.reason != ExitReason::ShimLost {
-                let streak = self.streaks.entry(name.into()).or_default();
-                let is_replaced = status::is_replaced(pod, ended);
-                *streak = if is_replaced { 0 } else { plan::streak(*streak, ran_for(exit)) };
-            }
-        }
-        for message in self.host.runtime.unmet_limits(&spec) {
-            Report::warning(Pod::KIND, pod, "LimitNotApplied", &message).send_later(&self.cluster);
-        }
-        let awaits_viewer = spec.awaits_viewer;
-        match self.host.runtime.start_container(&self.uid, spec).await {
-            Ok(_) => {
-                if awaits_viewer {
-                    self.release_output_soon(name, attempt);
-                }
-                self.waiting.remove(name);
-                Report::normal(Pod::KIND, pod, "Started", &format!("Started container {name}"))
-                    .send_later(&self.cluster);
-                self.after_start(pod, name).await
-            }
-            // Recorded by the runtime as this attempt's exit: the plan sees it.
-            Err(runtime::StartError::CannotRun(exit)) => {
-                info!(pod = pod.name(), container = name, message = %exit.message, "container cannot run");
-                let message = format!("Error: container {name} cannot run: {}", exit.message);
-                Report::warning(Pod::KIND, pod, "Failed", &message).send_later(&self.cluster);
-                Ok(())
-            }
-            Err(StartError::Prepare(PrepareError::Bundle(error))) => {
-                Err(problem(Reason::CreateContainerConfigError, error.to_string()))
-            }
-            Err(error) => Err(problem(Reason::CreateContainerError, error.to_string())),
+            Step::Stop { .. } | Step::Wait { .. } => Ok(()),
         }
     }
 
@@ -523,11 +550,7 @@ fn local_deadline(pod: &Object, now_ms: i64) -> Option<i64> {
     Some(now_ms.saturating_add(remaining_ms))
 }
 
-/// Stops a container that failed a probe. The probe's grace period overrides the pod's.
-fn stop_unhealthy(pod: &Object, which: &ProbeId) -> Step {
-    let own = which.kind.of(fields::container(pod, &which.container)).termination_grace_period_seconds();
-    Step::Stop {
-        containers: vec![which.container.clone()],
-        grace_seconds: own.unwrap_or(termination_grace(pod)),
-    }
+/// The delay after this many failures in a row.
+fn retry_delay(failures: u32) -> Duration {
+    Duration::from_millis(100 << failures.min(8)).min(RETRY_MAX)
 }

@@ -70,6 +70,10 @@ pub enum Success {
 pub enum Input {
     /// All containers that run now, no others.
     Running(Vec<Running>),
+    /// A container is being stopped, so only its readiness is still probed.
+    Stopping(String),
+    /// A container's `postStart` hook did not succeed, so this attempt never becomes ready.
+    Abandoned(String),
     /// A probe has ended.
     Ended { which: ProbeId, outcome: Result<Success, String> },
 }
@@ -160,6 +164,19 @@ impl Probes {
                 self.follow(now, running);
                 Vec::new()
             }
+            Input::Stopping(container) => {
+                if let Some(tracked) = self.containers.get_mut(&container) {
+                    tracked.tracks.retain(|kind, _| *kind == Kind::Readiness);
+                }
+                Vec::new()
+            }
+            Input::Abandoned(container) => {
+                if let Some(tracked) = self.containers.get_mut(&container) {
+                    tracked.started = false;
+                    tracked.tracks.clear();
+                }
+                Vec::new()
+            }
             Input::Ended { which, outcome } => self.ended(now, which, outcome),
         };
         self.begin_due(now, &mut effects);
@@ -233,7 +250,6 @@ impl Probes {
                 if enough && which.kind == Kind::Readiness {
                     tracked.ready = false;
                 } else if enough {
-                    // The count restarts, so a failed stop is retried.
                     track.failed = 0;
                     effects.push(Effect::Restart { which });
                 }
@@ -372,6 +388,32 @@ mod tests {
         assert!(matches!(probes.handle(1, warned.clone())[..], [Effect::Warning { .. }]));
         assert!(probes.ready("a"));
         assert_eq!(probes.handle(2, warned), []);
+    }
+
+    #[test]
+    fn only_the_readiness_of_a_stopping_container_is_probed() {
+        let mut probes =
+            probes(json!({"readinessProbe": probe(json!({})), "livenessProbe": probe(json!({}))}));
+        probes.handle(0, up(0, true));
+
+        assert_eq!(probes.handle(10_000, Input::Stopping("a".into())), begins(Kind::Readiness));
+        assert!(probes.ready("a"));
+
+        for now in [10_001, 10_002] {
+            assert_eq!(probes.handle(now, ended(Kind::Liveness, false)), []);
+            probes.handle(now, ended(Kind::Readiness, false));
+        }
+        assert!(!probes.ready("a"));
+    }
+
+    #[test]
+    fn an_abandoned_attempt_never_becomes_ready() {
+        let mut probes = probes(json!({"startupProbe": probe(json!({}))}));
+        probes.handle(0, up(0, false));
+        probes.handle(0, Input::Abandoned("a".into()));
+
+        probes.handle(1, ended(Kind::Startup, true));
+        assert!(!probes.ready("a"));
     }
 
     #[test]

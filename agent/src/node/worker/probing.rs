@@ -31,6 +31,7 @@ pub struct Target {
     pub probe: Value,
     /// The pod's address.
     pub address: String,
+    pub follows_redirects: bool,
 }
 
 /// Runs a probe with its timeout. The error is the message of an event.

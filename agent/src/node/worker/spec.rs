@@ -20,7 +20,7 @@ use runtime::spec::{ContainerSpec, MountSource, Resources, Security, TmpfsOption
 use super::environment::{environment, expanded};
 use super::fields::{first_container, non_empty};
 use super::volumes::mounts;
-pub use sandbox::sandbox;
+pub use sandbox::{sandbox, sysctls};
 
 /// The pod's spec cannot be satisfied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -305,7 +305,9 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
             || Reported::new(status).restart_count() > 0
             || Reported::new(status).last_state().terminated().exists()
     };
-    if main.iter().any(begun) { PodPhase::Running } else { PodPhase::Pending }
+    let was_running = pod.status().phase() == PodPhase::Running;
+    let is_up = main.iter().any(begun) && (was_running || main.iter().all(begun));
+    if is_up { PodPhase::Running } else { PodPhase::Pending }
 }
 
 fn conditions(

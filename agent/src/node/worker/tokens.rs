@@ -115,15 +115,8 @@ impl PodTokens {
         PodTokens { state, path, saved, task }
     }
 
-    /// Waits until every token exists, or could not be issued for a while.
-    pub async fn settled(&mut self) {
-        let _ = self.state.wait_for(|state| state.is_settled).await;
-    }
-
-    pub fn get(&self, projection: ServiceAccountTokenProjection<'_>) -> Result<String, String> {
-        let (state, wanted) = (self.state.borrow(), Wanted::of(projection));
-        let token = state.held.iter().find(|held| held.wanted == wanted).map(|held| held.token.clone());
-        token.ok_or_else(|| state.failure.clone().unwrap_or_else(|| "it has not been issued".into()))
+    pub fn reader(&self) -> TokenReader {
+        TokenReader { state: self.state.clone() }
     }
 
     /// Call it once the pod has a sandbox. After a failure, the next agent requests new tokens.
@@ -138,6 +131,25 @@ impl PodTokens {
 impl Drop for PodTokens {
     fn drop(&mut self) {
         self.task.abort();
+    }
+}
+
+/// Reads a pod's current tokens.
+#[derive(Clone)]
+pub struct TokenReader {
+    state: watch::Receiver<State>,
+}
+
+impl TokenReader {
+    /// Waits until every token exists, or could not be issued for a while.
+    pub async fn settled(&self) {
+        let _ = self.state.clone().wait_for(|state| state.is_settled).await;
+    }
+
+    pub fn get(&self, projection: ServiceAccountTokenProjection<'_>) -> Result<String, String> {
+        let (state, wanted) = (self.state.borrow(), Wanted::of(projection));
+        let token = state.held.iter().find(|held| held.wanted == wanted).map(|held| held.token.clone());
+        token.ok_or_else(|| state.failure.clone().unwrap_or_else(|| "it has not been issued".into()))
     }
 }
 

@@ -255,3 +255,48 @@ fn the_stop_of_a_force_deleted_pod_is_not_abandoned() {
     };
     assert!(!shortens_grace(None, grace_seconds));
 }
+
+fn during(name: &str, activity: Activity, containers: Vec<ContainerFact>) -> Facts {
+    Facts { activities: [(name.into(), activity)].into(), ..facts(containers, 0) }
+}
+
+const CRASHED: ContainerState = ContainerState::Exited { code: 1, started: 0, finished: 0 };
+const IDLE: Step = Step::Wait { until: None };
+
+#[test]
+fn a_start_delays_only_later_containers_and_first_starts() {
+    let pod = pod("Always", json!({}));
+    let starting = |name, containers| next(Some(&pod), &during(name, Activity::Starting, containers));
+
+    assert_eq!(starting("a", vec![fact("a", 0, ContainerState::Stale)]), IDLE);
+    assert_eq!(starting("a", vec![fact("a", 1, UP), fact("b", 0, CRASHED)]), IDLE);
+    assert_eq!(starting("b", vec![]), IDLE);
+    assert_eq!(starting("b", vec![fact("a", 0, CRASHED)]), start("a", 1));
+    assert_eq!(starting("b", vec![fact("a", 1, CRASHED)]), Step::Wait { until: Some(10_000) });
+}
+
+#[test]
+fn a_container_that_is_stopping_or_cannot_start_delays_no_other() {
+    let pod = pod("Always", json!({}));
+    assert_eq!(next(Some(&pod), &during("a", Activity::Delayed, vec![])), start("b", 0));
+
+    let replaced = ContainerFact { replaced: true, ..fact("a", 0, UP) };
+    let stopping = during("a", Activity::Stopping, vec![replaced, fact("b", 0, CRASHED)]);
+    assert_eq!(next(Some(&pod), &stopping), start("b", 1));
+}
+
+#[test]
+fn a_blocked_start_delays_the_removal_of_a_pod_but_no_stop() {
+    let starting = |state| next(None, &during("b", Activity::Starting, vec![fact("a", 0, state)]));
+
+    assert_eq!(starting(UP), Step::Stop { containers: vec!["a".into()], grace_seconds: 0 });
+    assert_eq!(starting(CRASHED), IDLE);
+}
+
+#[test]
+fn a_container_that_was_resumed_for_its_stop_is_not_paused_again() {
+    let mut pod = container();
+    pod.set_annotation(lifecycle::PAUSE, "skein://u/a/0");
+
+    assert_eq!(next(Some(&pod), &during("a", Activity::Stopping, vec![fact("a", 0, UP)])), IDLE);
+}

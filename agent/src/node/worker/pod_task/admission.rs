@@ -2,8 +2,8 @@
 //!
 //! `control::fencing` grants the leases, and [`plan`] decides what runs next.
 
-use api::typed::{DaemonSet, Pod, PodPhase};
-use api::{Object, containers, duration, keys};
+use api::typed::Pod;
+use api::{Object, duration, keys};
 use control::fencing;
 use images::files;
 use jiff::SignedDuration;
@@ -11,9 +11,11 @@ use runtime::state::PodState;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use super::PodTask;
+use super::{ActError, PodTask};
 use crate::clock;
 use crate::events::Report;
+use crate::node::fabric::FabricError;
+use crate::node::worker::rejection::{self, Rejection};
 use crate::node::worker::{fields, plan};
 use crate::store::decode_object;
 
@@ -69,28 +71,33 @@ impl PodTask {
         }
     }
 
-    /// The rejection message for a new pod whose host port is held by the pod with the UID `owner`. Pods of ReplicaSets and
-    /// DaemonSets wait instead, because their replacements would fail in an endless loop.
-    pub(super) fn port_conflict(&self, pod: &Object, owner: &str) -> Option<String> {
-        let mut controllers = pod.meta().owner_references().filter(|owner| owner.is_controller());
-        let waits = controllers.any(|owner| owner.replicating_kind().is_some() || owner.is(DaemonSet::KIND));
-        if waits
-            || containers::is(pod, containers::CONTAINER)
-            || Pod::of(pod).status().phase() != PodPhase::Pending
-        {
+    /// The reason and message with which the pod fails after this error. `None` if it is retried.
+    pub(super) fn rejection(&self, pod: &Object, error: &ActError) -> Option<(&'static str, String)> {
+        if !rejection::may_fail(pod) {
             return None;
         }
+
+        let rejection = match error {
+            ActError::Rejected(rejection) => rejection.clone(),
+            ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) => {
+                self.port_conflict(owner)?
+            }
+            _ => return None,
+        };
+        rejection.fails(pod).then(|| (rejection.reason(), format!("Pod was rejected: {rejection}")))
+    }
+
+    /// `None` if the pod with the UID `owner` is about to release its host ports.
+    fn port_conflict(&self, owner: &str) -> Option<Rejection> {
         let (view, prefix) = (self.cluster.store.view(), keys::prefix(Pod::KIND, None));
         let mentions = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
         let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions(entry.value()));
         let holder =
             entries.filter_map(|entry| decode_object(entry).ok()).find(|other| other.uid() == owner)?;
-        (!plan::is_terminal(&holder)).then(|| {
-            format!(
-                "Pod was rejected: a host port that it needs is used by pod {}/{}. Choose another hostPort or node",
-                holder.namespace(),
-                holder.name()
-            )
-        })
+        if plan::is_terminal(&holder) {
+            return None;
+        }
+
+        Some(Rejection::HostPort { holder: format!("{}/{}", holder.namespace(), holder.name()) })
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! A failure to start is reported in the container's state, which ends the wait, unless it is transient.
 
-use std::time::Duration;
-
 use api::containers::lifecycle::{self, RESTART};
 use api::typed::Pod;
 use api::{Object, containers};
@@ -13,7 +11,6 @@ use runtime::state::{ContainerState, ContainerStatus, PodState};
 use tracing::warn;
 
 use super::{ActError, PodTask, failed};
-use crate::clock;
 use crate::events::Report;
 use crate::node::worker::fields::{first_container, has_ended};
 use crate::node::worker::status::{self, Reason};
@@ -22,21 +19,13 @@ use crate::objects::Target;
 use crate::objects::container_requests::{self, Action};
 use crate::objects::delete::DeleteOptions;
 
-/// How long a container's output is held for the client that started it.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Attempts whose failure is not reported, while a new claim gets its volume.
-const VOLUME_TRIES: u32 = 5;
-
 impl PodTask {
-    pub(super) fn awaits_volume(&self, pod: &Object) -> bool {
-        containers::is(pod, containers::CONTAINER) && self.failures < VOLUME_TRIES
-    }
-
     /// Clears a stopped container's failures, so that the next start reports only its own.
     pub(super) fn forget_failures_if_stopped(&mut self, pod: &Object) {
         if containers::stopped(pod).is_some() && !lifecycle::is_unstarted(pod) && !self.waiting.is_empty() {
             self.waiting.clear();
             self.failures = 0;
+            self.starts.forget_failures();
         }
     }
 
@@ -48,7 +37,7 @@ impl PodTask {
             reason: Reason::CreateContainerError,
             message,
         };
-        let spec = self.container_spec(pod, name, 0).await?;
+        let spec = self.unstarted_spec(pod, name).await?;
         let mut sandbox = PodSpec::new(self.uid.clone(), pod.namespace(), pod.name());
         self.set_limits(pod, &mut sandbox).await.map_err(|error| problem(error.to_string()))?;
         self.host
@@ -68,25 +57,6 @@ impl PodTask {
     pub(super) async fn set_paused(&self, pod: &Object, paused: bool) -> Result<(), ActError> {
         let name = ContainerName::new(first_container(pod).name()).map_err(failed)?;
         self.host.runtime.set_paused(&self.uid, &name, paused).await.map_err(failed)
-    }
-
-    /// A paused container cannot handle a signal, and on cgroup v1 it cannot even be killed.
-    pub(super) async fn resume_and_stop(
-        &self,
-        pod: Option<&Object>,
-        containers: &[String],
-        grace_seconds: i64,
-    ) -> Result<(), ActError> {
-        let runtime = &self.host.runtime;
-        let names = containers.iter().filter_map(|name| ContainerName::new(name.as_str()).ok());
-        for name in names.filter(|name| runtime.is_paused(&self.uid, name)) {
-            if grace_seconds == 0 {
-                // It must not run again before it is killed. A failure is handled by the stop.
-                let _ = runtime.signal(&self.uid, &name, nix::sys::signal::Signal::SIGKILL as i32).await;
-            }
-            runtime.set_paused(&self.uid, &name, false).await.map_err(failed)?;
-        }
-        self.stop(pod, containers, grace_seconds).await
     }
 
     /// Starts a stopped container with the policy `always`, once per boot of the node.
@@ -110,21 +80,6 @@ impl PodTask {
         if let Err(error) = runtime.mark_boot(&self.uid) {
             warn!(pod = %self.title(), %error, "cannot record that the container's restart policy was applied");
         }
-    }
-
-    /// Releases a container's held output after a timeout, because its client may have disconnected.
-    pub(super) fn release_output_soon(&self, name: &str, attempt: u32) {
-        let (runtime, uid, name) = (self.host.runtime.clone(), self.uid.clone(), ContainerName::new(name));
-        clock::spawn(async move {
-            tokio::time::sleep(ATTACH_TIMEOUT).await;
-            let state = runtime.pod(&uid).await;
-            let is_same =
-                state.is_some_and(|state| state.containers.iter().any(|one| one.attempt == attempt));
-            if is_same && let Ok(name) = name {
-                // Attaching releases the output.
-                let _ = runtime.attach(&uid, &name, false).await;
-            }
-        });
     }
 
     /// Deletes a pod that is to be removed when it exits.

@@ -1,6 +1,7 @@
 //! The errors of a pod task's actions.
 
 use crate::node::fabric::FabricError;
+use crate::node::worker::rejection::Rejection;
 use crate::node::worker::status::Reason;
 
 /// An action failed.
@@ -14,6 +15,9 @@ pub(super) enum ActError {
     /// Like `Sandbox`, but the network rejected the pod.
     #[error(transparent)]
     Network(FabricError),
+    /// Like `Sandbox`, but no retry will succeed.
+    #[error(transparent)]
+    Rejected(Rejection),
     /// Not a failure: the image is still being pulled.
     #[error("waiting for the pod's image")]
     ImagePending,

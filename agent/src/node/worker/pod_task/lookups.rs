@@ -2,24 +2,89 @@
 //! change.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
 use api::errors::ApiError;
 use api::typed::{ConfigMap, Image, Pod, Secret, Service};
 use api::{Object, keys, service_accounts};
 use raft_store::version;
-use runtime::ids::ContainerName;
 use runtime::state::{ContainerStatus, PodState};
 use serde_json::json;
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::PodTask;
+use crate::clock;
 use crate::node;
 use crate::node::fabric::fixed;
 use crate::node::worker::dependencies::Obstacles;
 use crate::node::worker::references::{self, DataKind};
 use crate::node::worker::spec::{self, PodContext};
-use crate::node::worker::{dependencies, fields, volumes};
+use crate::node::worker::tokens::TokenReader;
+use crate::node::worker::{PodHost, dependencies, fields, volumes};
+use crate::objects::sealed::Opener;
 use crate::store::decode_object;
+
+/// Shared by a pod's task and the tasks that start its containers.
+#[derive(Clone)]
+pub(super) struct Lookups {
+    host: Arc<PodHost>,
+    /// Reads the Secrets that the pod names.
+    opener: watch::Sender<Opener>,
+    pub(super) tokens: TokenReader,
+}
+
+impl Lookups {
+    pub(super) fn new(host: Arc<PodHost>, tokens: TokenReader) -> Lookups {
+        Lookups { host, opener: watch::Sender::new(Opener::default()), tokens }
+    }
+
+    /// Calls `read` with the pod's context, from the newest local state.
+    pub(super) fn with_context<T>(&self, pod: &Object, read: impl FnOnce(&PodContext<'_>) -> T) -> T {
+        let view = self.host.cluster.store.view();
+        let entry = |kind, name: &str| view.get(keys::object(kind, pod.namespace(), name).as_bytes());
+        let config_map = |name: &str| match entry(ConfigMap::KIND, name) {
+            // A pod can be a moment ahead of the controller that creates it.
+            None if name == service_accounts::ROOT_CA => {
+                Some(Object(json!({"data": {"ca.crt": self.host.cluster.identity.ca_certificate}})))
+            }
+            found => decode_object(found?).ok(),
+        };
+        let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
+        let services = |namespace: &str| {
+            let prefix = keys::prefix(Service::KIND, Some(namespace));
+            view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
+        };
+        let host_ip = self.host.cluster.host_ip();
+        let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
+        let is_hosts = Pod::of(pod).spec().host_network();
+        read(&PodContext {
+            config_map: &config_map,
+            secret: &secret,
+            token: &|projection| self.tokens.get(projection).map(Some),
+            services: &services,
+            pod_ip: &if is_hosts { host_ip.clone() } else { own.unwrap_or_default() },
+            host_ip: &host_ip,
+            node: self.host.cluster.name(),
+            memory_bytes: node::memory_bytes(),
+            cpus: node::cpus(),
+        })
+    }
+
+    /// Loads the data keys if the pod refers to Secrets.
+    pub(super) async fn load_data_keys(&self, pod: &Object) -> Result<(), ApiError> {
+        let view = self.host.cluster.store.view();
+        let opener = self.opener.borrow().clone();
+        if view.version() >= version::SECRETS
+            && (opener.is_empty() || opener.is_outdated(&view))
+            && (references::all(pod).any(|found| found.kind == DataKind::Secret)
+                || !dependencies::pull_secrets(pod, &view).is_empty())
+        {
+            self.opener.send_replace(self.host.objects.opener(Secret::KIND).await?);
+        }
+        Ok(())
+    }
+}
 
 impl PodTask {
     /// Subscribes to the objects that the pod now depends on. A new one counts as changed, so no write is missed.
@@ -35,51 +100,6 @@ impl PodTask {
         let claims =
             leases.filter(|address| !self.cluster.network().pod_cidr.contains(*address)).map(fixed::key);
         self.changes.set_keys(wanted.keys.into_iter().chain(claims));
-    }
-
-    /// Calls `read` with the pod's context, from the newest local state.
-    pub(super) fn with_context<T>(&self, pod: &Object, read: impl FnOnce(&PodContext<'_>) -> T) -> T {
-        let view = self.cluster.store.view();
-        let entry = |kind, name: &str| view.get(keys::object(kind, pod.namespace(), name).as_bytes());
-        let config_map = |name: &str| match entry(ConfigMap::KIND, name) {
-            // A pod can be a moment ahead of the controller that creates it.
-            None if name == service_accounts::ROOT_CA => {
-                Some(Object(json!({"data": {"ca.crt": self.cluster.identity.ca_certificate}})))
-            }
-            found => decode_object(found?).ok(),
-        };
-        let secret = |name: &str| self.opener.read(entry(Secret::KIND, name)?).ok();
-        let services = |namespace: &str| {
-            let prefix = keys::prefix(Service::KIND, Some(namespace));
-            view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
-        };
-        let host_ip = self.cluster.host_ip();
-        let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
-        let is_hosts = Pod::of(pod).spec().host_network();
-        read(&PodContext {
-            config_map: &config_map,
-            secret: &secret,
-            token: &|projection| self.tokens.get(projection).map(Some),
-            services: &services,
-            pod_ip: &if is_hosts { host_ip.clone() } else { own.unwrap_or_default() },
-            host_ip: &host_ip,
-            node: self.cluster.name(),
-            memory_bytes: node::memory_bytes(),
-            cpus: node::cpus(),
-        })
-    }
-
-    /// Loads the data keys if the pod refers to Secrets.
-    pub(super) async fn load_data_keys(&mut self, pod: &Object) -> Result<(), ApiError> {
-        let view = self.cluster.store.view();
-        if view.version() >= version::SECRETS
-            && (self.opener.is_empty() || self.opener.is_outdated(&view))
-            && (references::all(pod).any(|found| found.kind == DataKind::Secret)
-                || !dependencies::pull_secrets(pod, &view).is_empty())
-        {
-            self.opener = self.host.objects.opener(Secret::KIND).await?;
-        }
-        Ok(())
     }
 
     /// Sets the CPU weight of a pod that the first release created with the highest weight, which would
@@ -100,34 +120,46 @@ impl PodTask {
             return;
         }
         self.tokens.save();
-        if self.load_data_keys(pod).await.is_err() {
+        if self.lookups.load_data_keys(pod).await.is_err() {
             self.needs_retry = !fields::has_ended(pod);
             return;
         }
+
+        // The update in flight wakes this task when it ends.
+        let Ok(updating) = self.updating_files.clone().try_lock_owned() else { return };
+
+        let mut updates = Vec::new();
         for container in containers.iter().filter(|one| matches!(one.status, ContainerStatus::Running(_))) {
             let spec = fields::container(pod, container.name.as_str());
-            let found = self.with_context(pod, |context| volumes::changing(pod, spec, context));
+            let found = self.lookups.with_context(pod, |context| volumes::changing(pod, spec, context));
+
             let mut hasher = DefaultHasher::new();
             found.hash(&mut hasher);
-            if self.file_hashes.insert(container.name.clone(), hasher.finish()) == Some(hasher.finish()) {
-                continue;
-            }
-            if let Err(error) = self.show(pod, &container.name, &found).await {
-                warn!(pod = pod.name(), %error, "cannot update the files of a volume");
+            if self.file_hashes.insert(container.name.clone(), hasher.finish()) != Some(hasher.finish()) {
+                updates
+                    .extend(found.into_iter().map(|(volume, files)| (container.name.clone(), volume, files)));
             }
         }
-    }
+        if updates.is_empty() {
+            return;
+        }
 
-    async fn show(
-        &self,
-        pod: &Object,
-        container: &ContainerName,
-        volumes: &[(runtime::ids::VolumeName, volumes::Files)],
-    ) -> Result<(), runtime::VolumeError> {
-        for (name, files) in volumes {
-            let (files, group) = (files.clone(), spec::volume_group(pod));
-            self.host.runtime.replace_files(&self.uid, container, name, files, group).await?;
-        }
-        Ok(())
+        let runtime = self.host.runtime.clone();
+        let uid = self.uid.clone();
+        let wake = self.wake.clone();
+        let title = self.title();
+        let group = spec::volume_group(pod);
+
+        // The runtime delays an update while it starts another container, which a stalled volume can block.
+        clock::spawn(async move {
+            for (container, volume, files) in updates {
+                if let Err(error) = runtime.replace_files(&uid, &container, &volume, files, group).await {
+                    warn!(pod = %title, %error, "cannot update the files of a volume");
+                }
+            }
+
+            drop(updating);
+            wake.notify_one();
+        });
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::Object;
-use runtime::state::{ContainerStatus, Exit, ExitReason, PodState};
+use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState};
 
 use crate::node::worker::plan::{self, ContainerFact, Facts};
 use crate::node::worker::probes::Running;
@@ -17,11 +17,15 @@ pub(super) fn attached_before(state: Option<&PodState>) -> bool {
     })
 }
 
+pub(super) fn running_states(state: Option<&PodState>) -> impl Iterator<Item = &ContainerState> {
+    let containers = state.into_iter().flat_map(|state| &state.containers);
+
+    containers.filter(|container| matches!(container.status, ContainerStatus::Running(_)))
+}
+
 /// The running containers, with the probe results that the pod's status has for the same attempts.
 pub(super) fn running(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
-    let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
-    let up = containers.iter().filter(|state| matches!(state.status, ContainerStatus::Running(_)));
-    let running = up.map(|state| {
+    let running = running_states(state).map(|state| {
         let reported = status::of_attempt(pod, state);
         Running {
             container: state.name.as_str().into(),
@@ -87,7 +91,6 @@ pub(super) fn facts(
 mod tests {
     use runtime::ids::{ContainerName, PodUid};
     use runtime::spec::{PodSpec, PortMapping, PortProtocol};
-    use runtime::state::ContainerState;
 
     use super::*;
 

@@ -4,21 +4,26 @@
 //! contact the registry, and failed pulls are retried with a back-off.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::typed::{Container, Image, Pod, PullPolicy};
 use api::{Object, containers};
 use images::Digest;
 use images::registry::Key;
+use runtime::ids::PodUid;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::{ActError, PodTask};
+use super::ActError;
+use super::lookups::Lookups;
 use crate::clock;
+use crate::cluster::Cluster;
 use crate::events::Report;
 use crate::node::disks::pinned::digest_reference;
 use crate::node::images::copies::is_lost;
 use crate::node::images::pulls::PullRequest;
 use crate::node::images::{ImageError, find, has_digest, is_built_locally, named, platforms, private};
+use crate::node::worker::PodHost;
 use crate::node::worker::dependencies::pull_secrets;
 use crate::node::worker::fields::first_container;
 use crate::node::worker::status::{self, Reason};
@@ -29,12 +34,12 @@ use crate::objects::image_records::keys_of;
 const WAIT_MS: u64 = 10_000;
 const WAIT_MAX_MS: u64 = 300_000;
 
-/// How long the pod's other containers wait for its task during a pull.
+/// How long a start waits for a pull before it checks whether the pod or the cluster's images have changed.
 const SLICE: Duration = Duration::from_secs(1);
 
-/// This pod's pulls, by the image's name.
+/// One container's pulls, by the image's name.
 #[derive(Default)]
-pub(super) struct Pulling {
+struct Pulling {
     running: BTreeMap<String, Pull>,
     failed: BTreeMap<String, Failure>,
     /// Failed proofs of access to the cluster's copy, by the name in its record.
@@ -79,16 +84,30 @@ fn back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why:
     failures.insert(failure.request.reference.clone(), failure);
 }
 
-impl PodTask {
+/// Gets the images of one container.
+pub(super) struct Puller {
+    cluster: Arc<Cluster>,
+    host: Arc<PodHost>,
+    uid: PodUid,
+    lookups: Lookups,
+    pulling: Pulling,
+}
+
+impl Puller {
+    pub(super) fn new(host: Arc<PodHost>, uid: PodUid, lookups: Lookups) -> Puller {
+        Puller { cluster: host.cluster.clone(), host, uid, lookups, pulling: Pulling::default() }
+    }
+
+    /// `last_reason` is why the container's previous start failed.
     pub(super) async fn image(
         &mut self,
         pod: &Object,
-        name: &str,
         container: Container<'_>,
+        last_reason: Option<Reason>,
     ) -> Result<Digest, ActError> {
+        let name = container.name();
         let (reference, policy) =
             (container.image(), container.image_pull_policy().or(PullPolicy::IfNotPresent));
-        let last_reason = self.waiting.get(name).map(|waiting| waiting.reason);
         let again = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
         let chosen = match self.pin(pod, name, reference).await {
             Some(digest) => match self.pinned(pod, digest, reference, policy).await {
@@ -324,9 +343,9 @@ impl PodTask {
         if secrets.is_empty() {
             return (keys, useless);
         }
-        let opened = self.load_data_keys(pod).await;
+        let opened = self.lookups.load_data_keys(pod).await;
         for name in &secrets {
-            let secret = self.with_context(pod, |context| (context.secret)(name));
+            let secret = self.lookups.with_context(pod, |context| (context.secret)(name));
             if let Some(found) = secret.as_ref().and_then(keys_of) {
                 keys.extend(found);
                 continue;

@@ -21,9 +21,14 @@ use crate::store::{TransactionBuilder, decode_object};
 const REPEAT_MS: u64 = 300_000;
 
 impl PodTask {
-    /// Records an event for a failed step, if it concerns the user.
-    pub(super) async fn report_failure(&mut self, error: &ActError) {
-        if let (ActError::Sandbox(_) | ActError::Network(_), Some(pod)) = (error, &self.last)
+    /// Logs the failure of a step for one container or the whole pod, and records an event if it concerns the user.
+    pub(super) async fn record_failure(&mut self, container: Option<&str>, error: &ActError) {
+        if self.logged.insert(container.map(String::from), error.to_string()) != Some(error.to_string()) {
+            warn!(pod = %self.title(), container, %error, "pod sync failed; retrying");
+        }
+
+        if let (ActError::Sandbox(_) | ActError::Network(_) | ActError::Rejected(_), Some(pod)) =
+            (error, &self.last)
             && let message = error.to_string()
             && self.refused.as_ref() != Some(&message)
         {
@@ -43,11 +48,6 @@ impl PodTask {
             self.reported_at.insert(name.clone(), clock::millis());
         }
         self.waiting.insert(name.clone(), waiting);
-        let pod = self.pod.borrow().clone();
-        if let Some(pod) = pod {
-            let state = self.host.runtime.pod(&self.uid).await;
-            self.report(&pod, state.as_ref()).await;
-        }
     }
 
     /// Records one event per restart attempt.

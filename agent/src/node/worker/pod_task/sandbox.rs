@@ -19,6 +19,7 @@ use crate::node::fabric::{self, FabricError};
 use crate::node::resolv_conf;
 use crate::node::worker::fields::first_container;
 use crate::node::worker::host_ports::{self, OwnPorts};
+use crate::node::worker::rejection::{self, Rejection};
 use crate::node::worker::spec;
 use crate::node::worker::status::Reason;
 
@@ -30,6 +31,8 @@ const REGISTRY_PORT: u16 = 5000;
 impl PodTask {
     pub(super) async fn sandbox(&mut self, pod: &Object) -> Result<(), ActError> {
         self.attached = false;
+        rejection::check(pod).map_err(ActError::Rejected)?;
+
         let sandbox = Sandbox::of(pod).map_err(ActError::Sandbox)?;
         let before = self.host.addresses.leases(pod.uid());
         let report = self.lease(pod, &sandbox).await;
@@ -46,7 +49,7 @@ impl PodTask {
         spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;
         self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
         let existed = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
-        let made = self.host.runtime.create_pod(spec.clone()).await.map_err(failed)?;
+        let made = self.host.runtime.create_pod(spec.clone()).await.map_err(not_created)?;
         let leases = self.host.addresses.leases(pod.uid());
         if existed && (leases != before || containers::is(pod, containers::CONTAINER)) {
             self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
@@ -124,6 +127,12 @@ impl PodTask {
         let name = first_container(pod).name().into();
         Err(ActError::Container { name, reason: Reason::CreatePodSandboxError, message: error.to_string() })
     }
+}
+
+fn not_created(error: runtime::SandboxError) -> ActError {
+    let Some(cause) = error.refused_sysctl() else { return ActError::Sandbox(error.to_string()) };
+
+    ActError::Rejected(Rejection::Sysctl(format!("the kernel refuses the {cause}: correct or remove it")))
 }
 
 fn refusal(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {

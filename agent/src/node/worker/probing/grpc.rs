@@ -98,6 +98,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_serving_status_is_healthy() {
         let target = Target {
+            follows_redirects: true,
             uid: runtime::ids::PodUid::new("a-1").unwrap(),
             container: serde_json::Value::Null,
             probe: serde_json::json!({"grpc": {"port": 1}}),

@@ -24,7 +24,8 @@ pub(super) async fn check(target: &Target) -> Result<Success, String> {
 
     for _ in 0..=MAX_REDIRECTS {
         let response = get(&url, &headers).await?;
-        let Some(location) = redirect(&response) else {
+        let location = if target.follows_redirects { redirect(&response) } else { None };
+        let Some(location) = location else {
             return match response.status().as_u16() {
                 200..400 => Ok(Success::Plain),
                 status => Err(format!("HTTP status {status}")),
@@ -185,6 +186,7 @@ mod tests {
             container: Value::Null,
             probe: json!({"httpGet": {"path": path, "port": port, "httpHeaders": headers}}),
             address: "127.0.0.1".into(),
+            follows_redirects: true,
         };
         check(&target).await
     }

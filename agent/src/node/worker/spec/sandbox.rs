@@ -65,7 +65,7 @@ fn is_namespaced(sysctl: &str, pod: Pod<'_>) -> bool {
     }
 }
 
-fn sysctls(pod: &Object) -> Result<BTreeMap<String, String>, SpecError> {
+pub fn sysctls(pod: &Object) -> Result<BTreeMap<String, String>, SpecError> {
     let sysctls = Pod::of(pod).spec().security_context().sysctls().map(|sysctl| {
         let name = sysctl.name().replace('/', ".");
         match is_namespaced(&name, Pod::of(pod)) {

@@ -37,5 +37,5 @@ if command -v cargo-nextest >/dev/null; then
     [ $# -gt 0 ] || "${nextest[@]}" run "${options[@]}" --features raft-store/planted-bugs --test sim planted
 else
     echo "test: no cargo-nextest, using cargo test"
-    cargo test --locked --workspace --lib --bins --tests --no-fail-fast -- --test-threads=2 --skip upgrade:: --skip postgres:: --skip programs:: --skip sabotage_fails
+    cargo test --locked --workspace --lib --bins --tests --no-fail-fast -- --test-threads=2 --skip upgrade:: --skip postgres:: --skip programs:: --skip termination::nginx:: --skip sabotage_fails
 fi

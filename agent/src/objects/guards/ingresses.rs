@@ -39,6 +39,21 @@ fn is_served(write: Write<'_>) -> impl Fn(&Object) -> bool {
 /// Checks the hosts and backends that the write adds to those that are served.
 fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let is_served = is_served(write);
+    let may_update_in =
+        |namespace: &str| caller.may(&Attributes::kind("update", Ingress::KIND).named(namespace, ""));
+
+    // A catch-all also gets requests for the hosts that other namespaces add later. A change of classes cannot
+    // foresee those, so this applies even to an Ingress that is not served.
+    let accepted = write.old.filter(|old| is_served(old) || !is_served(write.new));
+    let is_catch_all = |ingress: &Object| hosts(ingress).contains("");
+    if is_catch_all(write.new) && !accepted.is_some_and(is_catch_all) && !may_update_in("") {
+        return Err(write.denied(
+            "a rule, default backend or TLS entry without a host would also apply to the Ingresses of other \
+             namespaces: specify a host, or ask an administrator to create this Ingress"
+                .into(),
+        ));
+    }
+
     if !is_served(write.new) {
         return Ok(());
     }
@@ -50,17 +65,6 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     }
 
     let new_hosts = &hosts(write.new) - &old.map(hosts).unwrap_or_default();
-    let may_update_in =
-        |namespace: &str| caller.may(&Attributes::kind("update", Ingress::KIND).named(namespace, ""));
-    // A catch-all also gets requests for the hosts that other namespaces add later.
-    if new_hosts.contains("") && !may_update_in("") {
-        return Err(write.denied(
-            "a rule, default backend or TLS entry without a host would also apply to the Ingresses of other \
-             namespaces: specify a host, or ask an administrator to create this Ingress"
-                .into(),
-        ));
-    }
-
     let ingresses = all(write.view, Ingress::KIND, None);
     let classes = all(write.view, IngressClass::KIND, None);
     let conflicts = Hosts::new(&borrowed(&ingresses), &borrowed(&classes)).conflicts(write.new, new_hosts);

@@ -59,11 +59,21 @@ fn node_with_disk(name: &str) -> World {
         .status();
     assert!(formatted.unwrap().success());
 
-    host.boot().unwrap();
+    boot(&world);
     host.start_agent().unwrap();
     world.until_told_nothing(0);
     world.unite();
     world
+}
+
+/// Boots the node with the device files for a second disk. A loop device is released with its mount.
+fn boot(world: &World) {
+    world.host(0).boot().unwrap();
+    sh(
+        world,
+        0,
+        "mknod /dev/loop-control c 10 237; for i in $(seq 0 255); do mknod /dev/loop$i b 7 $i; done",
+    );
 }
 
 /// Runs a line on what the second disk would hold after a power cut: a copy of its image lacks all that is only cached.
@@ -100,7 +110,7 @@ fn what_skein_writes_for_workloads_survives_a_power_cut() {
     let host = world.host(0);
     host.cut_power().unwrap();
     host.wait_for_disk_release().unwrap();
-    host.boot().unwrap();
+    boot(world);
     assert_eq!(sh(world, 0, "find /var/lib/skein/pods -name '*.json' -empty"), "");
     sh(world, 0, "mount -o loop /srv/after.img /srv/ssd");
     host.start_agent().unwrap();

@@ -32,7 +32,7 @@ pub use images::{Confinement, export, extract};
 pub use logs::{LogError, LogLine, LogOptions, LogReceiver, LogStream};
 pub use node::{
     Attached, Config, DeletedPod, Events, ExecEnd, ExecError, ExecSession, FileMetadata, FileOperation,
-    FileSystem, FileSystemError, Input, Interrupt, LogRetention, OciRuntime, OpenError, PrepareError,
+    FileSystem, FileSystemError, Input, Interrupt, JOBS, LogRetention, OciRuntime, OpenError, PrepareError,
     Runtime, Sandbox, SandboxError, ShimError, StartError, StopError, Terminal, VolumeError,
     mount_points_below,
 };

@@ -125,7 +125,7 @@ pub enum OpenError {
 }
 
 /// What the runtime does in helper processes.
-pub(crate) const JOBS: &[Handler] = &[
+pub const JOBS: &[Handler] = &[
     Handler::of::<volumes::jobs::PrepareMount>(),
     Handler::of::<volumes::jobs::Fill>(),
     Handler::of::<volumes::jobs::Unmount>(),

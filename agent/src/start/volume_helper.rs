@@ -25,6 +25,6 @@ const JOBS: &[Handler] = &[
 pub fn main(mut args: impl Iterator<Item = String>) -> ExitCode {
     match args.next().unwrap_or_default().as_str() {
         volume_jobs::CONFINED_RESTIC => volume_jobs::confined_restic(args),
-        job => child::main(job, JOBS),
+        job => child::main(job, &[JOBS, runtime::JOBS].concat()),
     }
 }

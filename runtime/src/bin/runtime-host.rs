@@ -7,7 +7,9 @@ fn main() -> ExitCode {
     match args.next().as_deref() {
         Some("oci") => runtime::oci::main(args),
         Some("shim") => runtime::shim::main(args),
-        Some(runtime::helper::COMMAND) => runtime::helper::child::main(&args.next().unwrap_or_default(), &[]),
+        Some(runtime::helper::COMMAND) => {
+            runtime::helper::child::main(&args.next().unwrap_or_default(), runtime::JOBS)
+        }
         _ => ExitCode::from(2),
     }
 }

@@ -24,6 +24,7 @@ const TICK_MS: u16 = 1000;
 static TIMEOUT_SECONDS: AtomicU32 = AtomicU32::new(STALL_SECONDS);
 
 /// A type of job that a binary can run.
+#[derive(Clone, Copy)]
 pub struct Handler {
     name: &'static str,
     run: fn() -> io::Result<()>,
@@ -35,9 +36,9 @@ impl Handler {
     }
 }
 
-/// Runs the named job, which is one of the runtime's or of `handlers`.
+/// Runs the named job.
 pub fn main(name: &str, handlers: &[Handler]) -> ExitCode {
-    let Some(handler) = handlers.iter().chain(crate::node::JOBS).find(|handler| handler.name == name) else {
+    let Some(handler) = handlers.iter().find(|handler| handler.name == name) else {
         eprintln!("skein {COMMAND}: only the agent runs this command");
         return ExitCode::from(2);
     };

@@ -121,9 +121,14 @@ fn holder<'a>(
         any(|service| Service::of(service).spec().external_traffic_policy() == TrafficPolicy::Local);
     let (is_ingress, is_api) = (any(api::ingress::is_service), any(api_address::is_service));
     let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);
-    let endpoints = slices().flat_map(|slice| EndpointSlice::of(&slice.object).endpoints());
-    let ready = endpoints.filter(|endpoint| endpoint.conditions().ready() != Some(false));
-    let serving: BTreeSet<&str> = ready.filter_map(Endpoint::node_name).collect();
+    let endpoints = || slices().flat_map(|slice| EndpointSlice::of(&slice.object).endpoints());
+    let ready = endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
+    let mut serving: BTreeSet<&str> = ready.filter_map(Endpoint::node_name).collect();
+    if serving.is_empty() {
+        // The nodes then route to the terminating pods.
+        let terminating = endpoints().filter(|endpoint| endpoint.serves_while_terminating());
+        serving.extend(terminating.filter_map(Endpoint::node_name));
+    }
     let nodes = || cx.cache.of_kind(Node::KIND).map(|(_, cached)| &cached.object);
     let current_node = current.and_then(|name| cx.cached(&ObjectKey::new(Node::KIND, "", name)));
     let agent_down = current_node.filter(|node| Health::of(&node.object) == Health::AgentDown);

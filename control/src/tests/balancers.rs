@@ -155,3 +155,23 @@ fn an_address_fails_over_from_a_stopped_agent_once_its_rules_are_outdated() {
     fixture.change("Service", "web", |service| service.set(&["spec", "ports"], json!([{"port": 81}])));
     assert_eq!(holder(&mut fixture), "b");
 }
+
+#[test]
+fn a_local_address_stays_on_a_drained_node_while_only_its_terminating_pod_serves() {
+    let mut fixture = Fixture::new(&["a", "b"]);
+    pool(&mut fixture);
+    service(&mut fixture, "web", json!({"externalTrafficPolicy": "Local"}));
+    fixture.deployment("web", 1);
+    fixture.converge();
+    let pod = fixture.active()[0].clone();
+    let node = pod.text("/spec/nodeName");
+
+    fixture.change("Node", node, |node| node.set(&["spec", "unschedulable"], json!(true)));
+    fixture.change("Pod", pod.name(), |pod| {
+        pod.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"))
+    });
+    assert_eq!(assignment(&mut fixture, "web"), Some((100, node.into())));
+
+    fixture.converge();
+    assert_ne!(assignment(&mut fixture, "web").unwrap().1, node);
+}

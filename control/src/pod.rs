@@ -213,7 +213,7 @@ fn extended(spec: PodSpec<'_>) -> Vec<(String, i64)> {
 }
 
 fn host_ports(spec: PodSpec<'_>) -> Vec<HostPort> {
-    let ports = spec.containers().flat_map(Container::ports).filter_map(|port| {
+    let ports = spec.ports().filter_map(|port| {
         let number = if spec.host_network() { port.container_port() } else { port.host_port() };
         let number = u16::try_from(number).ok().filter(|number| *number > 0)?;
         Some((port.protocol().or(Protocol::TCP).as_str().to_string(), number))

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use agent::server::pod_streams::splice;
+use api::typed::Pod;
 use clap::Args;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
@@ -93,9 +94,8 @@ struct Port {
 fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
     let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
     let by_name = |name: &str| {
-        let containers = pod["spec"]["containers"].as_array()?.iter();
-        let mut ports = containers.flat_map(|container| container["ports"].as_array()).flatten();
-        number(&ports.find(|port| port["name"] == name)?["containerPort"])
+        let port = Pod::new(pod).spec().ports().find(|port| port.name() == name)?;
+        u16::try_from(port.container_port()).ok()
     };
     let Some(service) = service else {
         let port = text.parse().ok().filter(|port| *port > 0).or_else(|| by_name(text))?;

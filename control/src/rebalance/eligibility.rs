@@ -124,7 +124,7 @@ pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Op
             || volume.ephemeral().exists()
             || volume.host_path().exists()
     };
-    let has_host_port = || pod.containers().flat_map(|one| one.ports()).any(|port| port.host_port() > 0);
+    let has_host_port = || pod.ports().any(|port| port.host_port() > 0);
     Some(match () {
         () if choice.is_some_and(|choice| choice != "true") => Reason::OptedOut(REBALANCE),
         () if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") => {

@@ -134,7 +134,7 @@ fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
     let found = named.filter_map(|entry| Object::from_slice(entry.value()).ok()).find(|pod| {
         let pod = Pod::of(pod);
-        let mut ports = pod.spec().containers().flat_map(|container| container.ports());
+        let mut ports = pod.spec().ports();
         (pod.spec().node_name(), pod.status().phase()) == (me, PodPhase::Running)
             && ports.any(|one| one.host_port() == i64::from(port) && one.protocol() != typed::Protocol::UDP)
     });

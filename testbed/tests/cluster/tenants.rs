@@ -303,7 +303,10 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
         json!({"metadata": {"name": name}, "spec": {"rules": [{"host": host, "http": {"paths": paths}}]}})
     };
     ann.may_not("POST", INGRESSES, &ingress("first", "", "web"), "specify a host");
-    ann.may_not("POST", INGRESSES, &ingress_of_class("first", "public", ""), "specify a host");
+    let mut waiting = ingress("first", "", "web");
+    waiting["spec"]["ingressClassName"] = json!("public");
+    ann.may_not("POST", INGRESSES, &waiting, "specify a host");
+
     let others = INGRESSES.replace("/ann/", "/default/");
     ann.world.api(ann.host).post(&others, &ingress("shop", "shop.example", "shop")).unwrap();
     ann.may_not("POST", INGRESSES, &ingress("a", "shop.example", "web"), "is used in another namespace");

@@ -20,7 +20,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 /// The node of the pods.
 const NODE: usize = 1;
 
-/// Serves the pod's name. It records SIGTERM, and exits only when the test asks it to.
+/// Serves the host name. It records SIGTERM, and exits only when the test asks it to.
 const SERVER: &str = "trap 'touch /v/$0.term' TERM; hostname >/tmp/index.html; httpd -p 8080 -h /tmp
 touch /v/$0.up; until test -e /v/$0.exit; do sleep 0.2; done; busybox rm -f /v/$0.exit /v/$0.sick";
 
@@ -272,7 +272,7 @@ fn a_terminating_peer_keeps_its_name_until_its_node_dies(world: &World) {
     pod.until("/status/containerStatuses/0/ready", false);
 
     assert!(resolves(world, "one.peer"));
-    assert_eq!(responders(world, 0, &address), ["peer"]);
+    assert_eq!(responders(world, 0, &address), ["one"]);
 
     world.host(NODE).kill(Kind::Silent).unwrap();
     world.until("a dead node's pod has no name", || !resolves(world, "one.peer"));

@@ -217,6 +217,7 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/access/tokens/claims.rs", 2, Ok("service-account-token")),
     ("agent/src/access/tokens/issue.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/backups.rs", 1, Err("derived JSON of an authenticated member, or of restic")),
+    ("agent/src/docker/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/src/doctor.rs", 1, Err("derived JSON of a proven member, when an operator asks")),
     ("agent/src/drills.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/drills/target.rs", 1, Err("derived JSON of an authenticated member")),
@@ -264,7 +265,6 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("agent/src/server/pod_streams/channels.rs", 1, Err("derived JSON of two numbers, from administrators")),
     ("agent/src/server/pod_streams/deleted.rs", 1, Err("derived JSON of an authenticated member")),
     ("agent/src/server/skein_api.rs", 1, Err("derived JSON, from administrators")),
-    ("agent/src/server/skein_api/images.rs", 1, Err("any JSON, handed on to administrators")),
     ("agent/src/server/skein_api/maintenance.rs", 1, Err("any JSON, from administrators")),
     ("agent/src/start.rs", 3, Err("derived JSON, from root")),
     (

@@ -45,6 +45,7 @@ struct Group {
     writes: BTreeMap<ObjectKey, PlannedWrite>,
     /// `None` for an object that must still be absent.
     reads: BTreeMap<ObjectKey, Option<Revision>>,
+    raw_compares: Vec<Compare>,
     raw_deletes: BTreeSet<String>,
     events: Vec<EventRecord>,
 }
@@ -53,6 +54,7 @@ impl Group {
     fn merge(&mut self, other: Group) {
         self.writes.extend(other.writes);
         self.reads.extend(other.reads);
+        self.raw_compares.extend(other.raw_compares);
         self.raw_deletes.extend(other.raw_deletes);
         self.events.extend(other.events);
     }
@@ -63,7 +65,7 @@ impl Group {
 
     fn size(&self) -> usize {
         let writes: usize = self.writes.values().map(|planned| planned.size).sum();
-        writes + (self.reads.len() + self.raw_deletes.len()) * MIN_OP_SIZE
+        writes + (self.reads.len() + self.raw_compares.len() + self.raw_deletes.len()) * MIN_OP_SIZE
     }
 
     fn transaction(&self) -> Transaction {
@@ -81,6 +83,7 @@ impl Group {
             let expect = revision.map_or(Expect::Absent, Expect::ModRevision);
             transaction.compares.push(Compare { key: Key::from(key.as_str()), expect });
         }
+        transaction.compares.extend(self.raw_compares.iter().cloned());
         let raw_deletes = self.raw_deletes.iter().map(|key| Op::Delete { key: Key::from(key) });
         transaction.ops.extend(raw_deletes);
         transaction
@@ -149,7 +152,8 @@ impl Draft {
         for key in step.reads.iter().filter(|key| !group.writes.contains_key(*key)) {
             group.reads.insert(key.clone(), cache.get(key).map(|cached| cached.revision));
         }
-        self.size += step.raw_deletes.len() * MIN_OP_SIZE;
+        self.size += (step.raw_compares.len() + step.raw_deletes.len()) * MIN_OP_SIZE;
+        group.raw_compares.append(&mut step.raw_compares);
         group.raw_deletes.extend(step.raw_deletes.drain(..));
         group.events.append(&mut step.events);
     }

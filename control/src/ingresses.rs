@@ -7,6 +7,7 @@ use api::ingress::{self, CLASS, CONTROLLER, READY, SERVICE};
 use api::kinds::Kind;
 use api::typed::{AddressPool, EndpointSlice, Ingress, IngressClass, Node, NodeAddress, Service};
 use api::{Object, balancer};
+use raft_store::{Compare, Expect, Key};
 use serde_json::{Value, json};
 
 use super::cache::Cached;
@@ -111,7 +112,10 @@ pub fn guard_class_removal(cx: &Context<'_>, key: &ObjectKey, class: &Cached, st
         step.put(ObjectKey::new(Ingress::KIND, object.namespace(), object.name()), Ingress::KIND, object);
     }
 
-    // A check that still saw the class then starts again.
+    // Whichever commits second starts again: this step, or the write of an Ingress that still saw the class.
+    let lock = cx.view.get(ingress_hosts::LOCK.as_bytes());
+    let expect = lock.map_or(Expect::Absent, |entry| Expect::ModRevision(entry.mod_revision()));
+    step.raw_compares.push(Compare { key: Key::from(ingress_hosts::LOCK), expect });
     step.raw_deletes.push(ingress_hosts::LOCK.into());
 }
 

@@ -10,7 +10,7 @@ use api::kinds::Kind;
 use api::network::ClusterNetwork;
 use api::typed::Namespace;
 use jiff::Timestamp;
-use raft_store::{Value, Version, View};
+use raft_store::{Compare, Value, Version, View};
 
 use super::cache::{Cache, Cached};
 use super::key::ObjectKey;
@@ -151,6 +151,8 @@ pub struct Step {
     pub writes: Vec<(ObjectKey, Write)>,
     /// Objects that must not have changed since they were read.
     pub reads: Vec<ObjectKey>,
+    /// Conditions on keys that are not objects.
+    pub raw_compares: Vec<Compare>,
     /// Further keys to delete: allocations and expired events.
     pub raw_deletes: Vec<String>,
     pub events: Vec<EventRecord>,
@@ -200,7 +202,7 @@ impl Step {
     }
 
     pub fn size(&self) -> usize {
-        self.write_size + (self.reads.len() + self.raw_deletes.len()) * MIN_OP_SIZE
+        self.write_size + (self.reads.len() + self.raw_compares.len() + self.raw_deletes.len()) * MIN_OP_SIZE
     }
 
     /// Writes an object if it differs from the cached one.

@@ -2,10 +2,11 @@
 
 use api::Object;
 use api::ingress::CONTROLLER;
+use raft_store::{Key, Op, Transaction, Value};
 use serde_json::json;
 
 use super::fixture::Fixture;
-use crate::ingress_hosts::{Hosts, WITHHELD, hosts, withhold};
+use crate::ingress_hosts::{Hosts, LOCK, WITHHELD, hosts, withhold};
 
 const FOREIGN: &str = "example.com/other";
 
@@ -102,10 +103,20 @@ fn a_class_that_the_garbage_collector_removes_gives_away_no_host() {
     let mut fixture = Fixture::new(&[]);
     fixture.create("IngressClass", class("nginx", FOREIGN, false).0);
     fixture.create("Ingress", ingress("owner", "skein", "shop.test", 1).0);
-    fixture.create("Ingress", ingress("default", "nginx", "shop.test", 2).0);
-
-    fixture.delete("IngressClass", "nginx", Some("foregroundDeletion"));
     fixture.settle();
+
+    // The rival is written, as the API server writes it, while the removal is in flight.
+    fixture.delete("IngressClass", "nginx", Some("foregroundDeletion"));
+    let batches = fixture.plan();
+    fixture.create("Ingress", ingress("default", "nginx", "shop.test", 2).0);
+    let lock = Op::Put { key: Key::from(LOCK), value: Value::from(b"1".to_vec()) };
+    fixture.transact(Transaction { ops: vec![lock], ..Transaction::default() }, None);
+    for batch in batches {
+        fixture.apply(batch);
+    }
+
+    fixture.settle();
+    fixture.advance(10);
     assert!(fixture.get("IngressClass", "nginx").is_none());
     assert!(fixture.get("Ingress", "web").unwrap().annotation(WITHHELD).is_some());
 }

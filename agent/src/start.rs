@@ -276,7 +276,18 @@ fn docker_handler(state: State) -> Handler {
                 "this machine is not in a cluster: run 'skein init' or 'skein join'".into(),
             )),
         };
-        Box::pin(docker_api::answer(server, sessions.clone(), user, request))
+
+        let is_copy = request.method() == Method::PUT && request.uri().path().ends_with("/archive");
+        let answer = docker_api::answer(server, sessions.clone(), user, request);
+        if !is_copy {
+            return Box::pin(answer);
+        }
+
+        // A response is dropped, possibly before its first poll, if the client leaves after its last byte. A task is not.
+        let copy = clock::spawn(answer);
+        Box::pin(async {
+            copy.await.unwrap_or_else(|error| http::status(&ApiError::Internal(error.to_string())))
+        })
     })
 }
 

@@ -34,6 +34,7 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         kubectl_streams::kubectl_forwards_ports_to_a_pods_localhost_on_another_node,
         crate::stream_endings::a_command_gets_all_input_of_a_client_that_has_left,
         crate::stream_endings::a_client_that_half_closes_and_reads_late_gets_all_output,
+        crate::stream_endings::a_copy_completes_after_its_client_has_left,
         crate::stream_endings::a_terminal_is_hung_up_after_its_last_input,
         crate::stream_endings::a_container_gets_all_input_of_an_attached_client_that_has_left,
         crate::stream_endings::a_forwarded_connection_delivers_everything_whichever_side_ends_first,

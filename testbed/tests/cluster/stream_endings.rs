@@ -192,3 +192,27 @@ pub fn a_forwarded_connection_delivers_everything_whichever_side_ends_first(worl
     }
     container.remove();
 }
+
+pub fn a_copy_completes_after_its_client_has_left(world: &World) {
+    let container = Container::run(world, "ending-copy", "sleep 1000");
+
+    // Kubernetes' clients copy through `exec`.
+    for route in [Route(Skein, 0), Route(Skein, 1), Route(Docker, 0)] {
+        for size in [100, 2_000_000] {
+            let name = format!("{route}-{size}");
+            let content = "x".repeat(size);
+
+            let mut header = tar::Header::new_gnu();
+            header.set_size(size as u64);
+            header.set_mode(0o644);
+            header.set_uid(0);
+            header.set_gid(0);
+            let mut archive = tar::Builder::new(Vec::new());
+            archive.append_data(&mut header, &name, content.as_bytes()).unwrap();
+
+            client::copy_and_leave(world, route, container.name, &archive.into_inner().unwrap());
+            assert!(container.file(&name) == content, "{name}");
+        }
+    }
+    container.remove();
+}

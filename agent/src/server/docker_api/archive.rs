@@ -14,25 +14,20 @@ use super::{Call, Failure, NAMESPACE, Outcome, empty, invalid};
 use crate::clock;
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat};
 use crate::server::http;
+use crate::server::pod_streams::files;
 use crate::server::pod_streams::sessions::Session;
-use crate::server::pod_streams::{PodAccess, files};
 
 fn path(call: &Call) -> Outcome<String> {
     let path = call.text("path").ok_or_else(|| invalid("the parameter path is missing"))?;
     Ok(format!("/{}", path.trim_start_matches('/')))
 }
 
-async fn begin(
-    access: &PodAccess,
-    pod: &str,
-    path: &str,
-    action: FileAction,
-) -> Outcome<(Session, FileStat)> {
-    let mut session = files::begin(access, NAMESPACE, pod, None, path, action).await?;
+async fn begin(call: &Call, pod: &Object, path: &str, action: FileAction) -> Outcome<(Session, FileStat)> {
+    let mut session = files::begin(&call.server.access, NAMESPACE, pod.name(), None, path, action).await?;
     match session.output.recv().await {
         Some(ExecFrame::Stat(Some(stat))) => Ok((session, stat)),
         Some(ExecFrame::Failed(why)) => Err(invalid(why)),
-        None => Err(interrupted()),
+        None => Err(Failure(500, "the copy was interrupted".into())),
         Some(_) => Err(Failure(404, format!("the container has no file {path}"))),
     }
 }
@@ -54,7 +49,7 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
     let path = path(call)?;
     let name = path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(".").to_string();
     let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
-    let (mut session, stat) = begin(&call.server.access, pod.name(), &path, action).await?;
+    let (mut session, stat) = begin(call, pod, &path, action).await?;
     let (sender, body) = http::chunks(4);
     let break_off = body.breaker();
     clock::spawn(async move {
@@ -90,23 +85,8 @@ pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>)
     // As in Docker, a container without a user keeps the archive's owners. Compose relies on it for a secret's `uid`.
     let keeps_owners = !call.is_set("copyUIDGID") || api::containers::user(pod).is_none();
     let action = FileAction::Write { keeps_owners, allows_tmpfs: true };
-    let path = path(call)?;
-    let server = call.server.clone();
-    let name = pod.name().to_owned();
-
-    // This handler is dropped if the client closes its connection after the last byte. The task is not.
-    let copy = clock::spawn(async move {
-        let (session, _) = begin(&server.access, &name, &path, action).await?;
-        upload(session, request.into_body()).await
-    });
-    copy.await.unwrap_or_else(|_| Err(interrupted()))
-}
-
-fn interrupted() -> Failure {
-    Failure(500, "the copy was interrupted".into())
-}
-
-async fn upload(Session { input, mut output }: Session, mut body: Incoming) -> Outcome {
+    let (Session { input, mut output }, _) = begin(call, pod, &path(call)?, action).await?;
+    let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| invalid(format!("the upload was interrupted: {error}")))?;
         if input.send(ExecFrame::Stdin(frame.into_data().unwrap_or_default().into())).await.is_err() {
@@ -117,6 +97,6 @@ async fn upload(Session { input, mut output }: Session, mut body: Incoming) -> O
     match output.recv().await {
         Some(ExecFrame::Exit(_)) => empty(200),
         Some(ExecFrame::Failed(why)) => Err(invalid(why)),
-        _ => Err(interrupted()),
+        _ => Err(Failure(500, "the copy was interrupted".into())),
     }
 }

@@ -53,6 +53,30 @@ pub fn docker(world: &World, path: &str, arguments: &[&str]) -> Value {
     serde_json::from_str(&world.run(0, &[&curl, arguments].concat())).unwrap()
 }
 
+/// Sends an archive for a container's `/tmp`, and disconnects without waiting for the result.
+pub fn copy_and_leave(world: &World, route: Route, pod: &str, archive: &[u8]) {
+    if route.0 == Protocol::Docker {
+        let request = format!("PUT /containers/{pod}/archive?path=/tmp HTTP/1.1");
+        let head = format!("{request}\r\nHost: skein\r\nContent-Length: {}\r\n\r\n", archive.len());
+        return open_socket(world, route).write_all(&[head.as_bytes(), archive].concat()).unwrap();
+    }
+
+    let mut client =
+        Client::connect(world, route, &format!("/skein/v1/copy/default/{pod}?path=/tmp&action=write"), None);
+    client.send(archive);
+    client.half_close();
+}
+
+fn open_socket(world: &World, Route(protocol, host): Route) -> UnixStream {
+    let name = if protocol == Protocol::Docker { "docker" } else { "agent" };
+    let init = world.host(host).init_pid().unwrap();
+
+    let socket = UnixStream::connect(format!("/proc/{init}/root/run/skein/{name}.sock")).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_write_timeout(Some(TIMEOUT)).unwrap();
+    socket
+}
+
 impl Client {
     pub fn exec(world: &World, route: Route, pod: &str, script: &str, tty: bool) -> Client {
         if route.0 == Protocol::Docker {
@@ -90,12 +114,9 @@ impl Client {
         Client::connect(world, route, &path, Some(port))
     }
 
-    fn connect(world: &World, Route(protocol, host): Route, path: &str, port: Option<u16>) -> Client {
-        let name = if protocol == Protocol::Docker { "docker" } else { "agent" };
-        let init = world.host(host).init_pid().unwrap();
-        let mut socket = UnixStream::connect(format!("/proc/{init}/root/run/skein/{name}.sock")).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        socket.set_write_timeout(Some(TIMEOUT)).unwrap();
+    fn connect(world: &World, route: Route, path: &str, port: Option<u16>) -> Client {
+        let Route(protocol, _) = route;
+        let mut socket = open_socket(world, route);
 
         let upgrade = match protocol {
             Protocol::WebSocket => {

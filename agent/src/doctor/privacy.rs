@@ -26,7 +26,7 @@ pub(super) async fn examine(cluster: &Cluster) -> Vec<Finding> {
     }
 
     let groups = by_parent(Volumes::of(&cluster.store.view(), cluster.name()).private);
-    let checks = groups.into_iter().map(async |(parent, volumes)| {
+    let checks = groups.into_iter().map(|(parent, volumes)| async move {
         let result = match query(CountExposed { parent: parent.clone(), volumes }).await {
             Ok(0) => Ok(format!("those in {} are private", parent.display())),
             Ok(_) => Err(exposure("volumes", &parent)),

@@ -352,8 +352,12 @@ fn a_change_of_classes_gives_away_no_host(ann: Ann<'_>) {
     let issuer = json!({"metadata": {"name": "own"}, "spec": {"selfSigned": {}}});
     api.post("/apis/cert-manager.io/v1/namespaces/ann/issuers", &issuer).unwrap();
     apply_class("nginx", "example.com/other");
-    ann.may("POST", INGRESSES, &ingress_of_class("by-creation", "public", "shop.example"));
-    ann.may("POST", INGRESSES, &ingress_of_class("by-deletion", "nginx", "shop.example"));
+    for (name, class) in [("by-creation", "public"), ("by-deletion", "nginx")] {
+        let rival = ingress_of_class(name, class, "shop.example");
+        ann.may_not("POST", INGRESSES, &rival, "another namespace");
+        // Earlier releases stored it.
+        api.post(INGRESSES, &rival).unwrap();
+    }
     ann.may("POST", INGRESSES, &ingress_of_class("harmless", "public", "blog.example"));
 
     let waiting = ingress_of_class("waiting", "public", "soon.example");

@@ -36,7 +36,7 @@ fn is_served(write: Write<'_>) -> impl Fn(&Object) -> bool {
     move |one| ingress_hosts::is_served(one, classes.iter().map(|class| &**class))
 }
 
-/// Checks the hosts and backends that the write adds to those that are served.
+/// Checks the hosts and backends that the write adds, or that become served through it.
 fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let is_served = is_served(write);
     let may_update_in =
@@ -54,17 +54,16 @@ fn check_ingress(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         ));
     }
 
-    if !is_served(write.new) {
-        return Ok(());
-    }
-    let old = write.old.filter(|old| is_served(old));
-
-    let new_backends = &backends(write.new) - &old.map(backends).unwrap_or_default();
-    for service in new_backends.iter().filter_map(|name| write.sibling(Service::KIND, name)) {
-        check_backend(caller, write, &service)?;
+    if is_served(write.new) {
+        let new_backends = &backends(write.new) - &accepted.map(backends).unwrap_or_default();
+        for service in new_backends.iter().filter_map(|name| write.sibling(Service::KIND, name)) {
+            check_backend(caller, write, &service)?;
+        }
     }
 
-    let new_hosts = &hosts(write.new) - &old.map(hosts).unwrap_or_default();
+    // An Ingress that is not served is checked too. Otherwise it could wait for a host, and take it while its owner
+    // recreates an Ingress.
+    let new_hosts = &hosts(write.new) - &accepted.map(hosts).unwrap_or_default();
     let ingresses = all(write.view, Ingress::KIND, None);
     let classes = all(write.view, IngressClass::KIND, None);
     let conflicts = Hosts::new(&borrowed(&ingresses), &borrowed(&classes)).conflicts(write.new, new_hosts);

@@ -245,6 +245,10 @@ fn a_stack_and_its_compose_project_never_write_together(world: &World) {
         "skein stack rm shop",
     );
 
+    sh(world, 0, &format!("{} --rm --name once small:1 true", run.replace("run -d", "create")));
+    assert_contains(&engine(world, 2, "POST", "/containers/once/start").to_string(), "two writers");
+    world.until("the refused container is removed", || world.get(0, "pod", "once").is_null());
+
     sh(world, 0, "skein scale deployment/shop-db --replicas 0");
     world.until("the stack's pod has stopped", || world.get_list(0, "pods").len() == 1);
     sh(world, 0, "skein start shop-db-1");

@@ -120,7 +120,14 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
 
 /// A container that cannot start stays stopped, or is removed if it has `AutoRemove`.
 async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
-    let pod = request(call, pod, action).await?;
+    let pod = match request(call, pod, action).await {
+        Err(refusal @ Failure(403, _)) if containers::is(pod, REMOVE) && !is_up(pod) => {
+            let _ = remove(call, pod, false, true).await;
+            return Err(refusal);
+        }
+        requested => requested?,
+    };
+
     let started = until(call, &pod, |now, status| match status {
         Status::Blocked(why) => Some(Err(Failure(500, why))),
         Status::Created => Some(Err(Failure(409, "the container was stopped before it started".into()))),

@@ -152,7 +152,14 @@ pub fn read_key(path: &Path) -> Result<String, CommandError> {
         text =
             std::fs::read_to_string(path).map_err(|cause| CommandError::File { path: path.into(), cause })?;
     }
-    Ok(text.trim().to_string())
+    let key = find_key(&text).ok_or_else(|| CommandError::Usage(format!("invalid recovery key: {} has no line skein-recovery1.<64 hex digits>, as 'skein init' or 'skein cluster recovery-key' printed it", path.display())))?;
+    Ok(key.into())
+}
+
+/// The key in a text, which may be the whole output of the command that printed it. The agent validates the result.
+fn find_key(text: &str) -> Option<&str> {
+    let mut words = text.split(|letter: char| !letter.is_ascii_graphic());
+    words.find(|word| word.starts_with("skein-recovery"))
 }
 
 /// Uploads a snapshot to an agent that belongs to no cluster.
@@ -177,4 +184,19 @@ pub async fn restore(
     let restored: SetupResponse<ImageHealth> = client::decode(client::read_json(body).await?)?;
     println!("{} objects of cluster {} restored.", restored.objects.unwrap_or(0), restored.from);
     Ok(restored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_key_is_found_in_saved_output() {
+        for text in
+            ["skein-recovery1.ab", "Keep it:\n\n  skein-recovery1.ab\n\n", "\u{feff}skein-recovery1.ab\r\n"]
+        {
+            assert_eq!(find_key(text), Some("skein-recovery1.ab"));
+        }
+        assert_eq!(find_key("two\nlines"), None);
+    }
 }

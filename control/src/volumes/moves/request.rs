@@ -165,20 +165,23 @@ pub fn plan(
     let (claim, volume) = bound(view, &request.namespace, first)?;
     record.from = directory::volume_node(&volume).unwrap_or_default().into();
     check_movable(&claim, &volume, &record.from)?;
-    let is_up =
-        view.object(Node::KIND, "", &record.from).is_some_and(|node| Health::of(&node) == Health::Healthy);
+
+    let health = view.object(Node::KIND, "", &record.from).map(|node| Health::of(&node));
+    let is_up = health == Some(Health::Healthy);
+    let fault = match health {
+        Some(Health::Stale) => "is unfit: repair what 'skein describe node' reports",
+        _ => "is unreachable: wait until it is back",
+    };
     if !is_up && record.origin.is_none() {
-        return Err(format!(
-            "volume {first} is on node {}, which is unreachable: wait until it is back",
-            record.from
-        ));
+        return Err(format!("volume {first} is on node {}, which {fault}", record.from));
     }
     if !is_up && request.node.is_none() {
         return Err(format!(
-            "volume {first} is on node {}, which is unreachable: wait until it is back, or choose another with --node",
+            "volume {first} is on node {}, which {fault}, or choose another with --node",
             record.from
         ));
     }
+
     (record.namespace, record.respects_budgets) = (request.namespace.clone(), request.respects_budgets);
     record.abandons_source = !is_up;
     let wanted = request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));

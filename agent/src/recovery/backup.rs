@@ -156,14 +156,14 @@ impl BackupDirectory {
         }
         let Some(view) = newest.await else {
             warn!(
-                "the scheduled backup is postponed: this node's state may be outdated, because there is no quorum or it is still catching up"
+                "the scheduled snapshot is postponed: this node's state may be outdated, because there is no quorum or it is still catching up"
             );
             return false;
         };
         let created = self.add(id, view, now).await;
         match &created {
-            Ok(path) => info!(path = %path.display(), "backup created"),
-            Err(error) => warn!(%error, "backup failed"),
+            Ok(path) => info!(path = %path.display(), "snapshot saved"),
+            Err(error) => warn!(%error, "cannot save the scheduled snapshot"),
         }
         for old in surplus(self.list(), schedule.keep, now) {
             let _ = std::fs::remove_file(self.path(old));

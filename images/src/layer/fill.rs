@@ -1,4 +1,4 @@
-//! Populates an empty volume with the image's files at the mount point: directories, files and symlinks, with
+//! Populates an empty volume with the image's files at the mount point: directories, files and links, with
 //! owners, modes and times. Symlinks are never followed on either side, because another container may be
 //! writing to the volume.
 //!
@@ -6,6 +6,7 @@
 //! inside the volume, which is synced and renamed before its entries move up. Any later call finishes an interrupted
 //! one. Calls may overlap, also on several nodes, and never remove a file that a container has written.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd};
@@ -14,6 +15,8 @@ use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
+use nix::sys::stat::{UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
 
 use super::meta::Meta;
 use crate::durable::{self, Unsynced};
@@ -22,6 +25,7 @@ use crate::inroot::{open_in_root, open_real};
 
 /// Each level holds three file descriptors and a stack frame.
 const DEPTH_MAX: usize = 128;
+const REMOVAL_ATTEMPTS: usize = 100;
 /// The prefix of an incomplete copy.
 const PARTIAL: &str = ".skein-fill-";
 /// A complete and synced copy.
@@ -98,9 +102,10 @@ fn stage(
     files::remove_tree(&path)?;
     fs::create_dir(&path)?;
 
-    let mut unsynced = Unsynced::default();
-    copy(source, &open_directory(volume, partial)?, DEPTH_MAX, &mut unsynced)?;
-    sync(unsynced)?;
+    let root = open_directory(volume, partial)?;
+    let mut copy = TreeCopy { root: &root, linked: BTreeMap::new(), unsynced: Unsynced::default() };
+    copy.directory(source, &root, Path::new(""))?;
+    sync(copy.unsynced)?;
 
     if is_empty(volume)? {
         fs::rename(path, path_of(volume).join(COMPLETE))?;
@@ -141,7 +146,7 @@ fn remove_partial_copies(volume: &File, own: &str) -> io::Result<()> {
         // The rename keeps a call that is still running from publishing a half-removed copy.
         if name.starts_with(PARTIAL) && fs::rename(volume.join(name), &discarded).is_ok() {
             // That call can add an entry until it finds its directory removed.
-            for _ in 0..DEPTH_MAX {
+            for _ in 0..REMOVAL_ATTEMPTS {
                 if files::remove_tree(&discarded).is_ok() {
                     break;
                 }
@@ -156,34 +161,63 @@ fn finish(source: &File, volume: &File) -> io::Result<()> {
     durable::sync(&path_of(volume))
 }
 
-fn copy(from: &File, to: &File, levels: usize, unsynced: &mut Unsynced) -> io::Result<()> {
-    let levels = levels
-        .checked_sub(1)
-        .ok_or_else(|| io::Error::other("the image's directories are nested too deeply"))?;
+/// A copy in progress.
+struct TreeCopy<'a> {
+    root: &'a File,
+    /// The directory and name of the first copy of each file with several names, by device and inode.
+    linked: BTreeMap<(u64, u64), (PathBuf, PathBuf)>,
+    unsynced: Unsynced,
+}
 
-    for entry in fs::read_dir(path_of(from))? {
-        let entry = entry?;
-        let name = PathBuf::from(entry.file_name());
-        let metadata = entry.metadata()?;
-        let path = path_of(to).join(&name);
-
-        if metadata.is_dir() {
-            fs::create_dir(&path)?;
-            copy(&open_directory(from, &name)?, &open_directory(to, &name)?, levels, unsynced)?;
-        } else if metadata.is_file() {
-            let mut original = File::from(open_real(from, &name, OFlag::O_RDONLY)?);
-            let mut file = File::create_new(&path)?;
-            io::copy(&mut original, &mut file)?;
-            Meta::of_file(&original)?.apply(&file)?;
-            unsynced.add(file)?;
-        } else if metadata.is_symlink() {
-            symlink(fs::read_link(entry.path())?, &path)?;
-            lchown(&path, Some(metadata.uid()), Some(metadata.gid()))?;
+impl TreeCopy<'_> {
+    /// `path` is that of `to`, relative to the root.
+    fn directory(&mut self, from: &File, to: &File, path: &Path) -> io::Result<()> {
+        if path.iter().count() >= DEPTH_MAX {
+            return Err(io::Error::other("the image's directories are nested too deeply"));
         }
+
+        for entry in fs::read_dir(path_of(from))? {
+            let entry = entry?;
+            let name = PathBuf::from(entry.file_name());
+            let metadata = entry.metadata()?;
+            let inode = (metadata.dev(), metadata.ino());
+            let new = path_of(to).join(&name);
+
+            if metadata.is_dir() {
+                fs::create_dir(&new)?;
+                self.directory(
+                    &open_directory(from, &name)?,
+                    &open_directory(to, &name)?,
+                    &path.join(&name),
+                )?;
+            } else if metadata.is_symlink() {
+                symlink(fs::read_link(entry.path())?, &new)?;
+                lchown(&new, Some(metadata.uid()), Some(metadata.gid()))?;
+                let time = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
+                utimensat(to, &name, &time, &time, UtimensatFlags::NoFollowSymlink)?;
+            } else if metadata.is_file() && !self.link(inode, &new) {
+                let mut original = File::from(open_real(from, &name, OFlag::O_RDONLY)?);
+                let mut file = File::create_new(&new)?;
+                io::copy(&mut original, &mut file)?;
+                Meta::of_file(&original)?.apply(&file)?;
+                self.unsynced.add(file)?;
+
+                if metadata.nlink() > 1 {
+                    self.linked.insert(inode, (path.into(), name));
+                }
+            }
+        }
+
+        Meta::of_file(from)?.apply(to)?;
+        self.unsynced.add(to)
     }
 
-    Meta::of_file(from)?.apply(to)?;
-    unsynced.add(to)
+    /// Returns whether `new` was linked to an earlier copy. Not every file system has hard links.
+    fn link(&self, inode: (u64, u64), new: &Path) -> bool {
+        let Some((directory, name)) = self.linked.get(&inode) else { return false };
+        let Ok(directory) = open_directory(self.root, directory) else { return false };
+        fs::hard_link(path_of(&directory).join(name), new).is_ok()
+    }
 }
 
 #[cfg(test)]
@@ -199,8 +233,8 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        write(base.join("image/a"), "new");
         write(base.join("image/d/b"), "new");
+        fs::hard_link(base.join("image/d/b"), base.join("image/a")).unwrap();
         fs::create_dir(&volume).unwrap();
         for name in existing {
             write(volume.join(name), "old");
@@ -210,6 +244,9 @@ mod tests {
 
         let names = files::names(&volume).unwrap().join(" ");
         let contents = ["a", "d/b"].map(|name| fs::read_to_string(volume.join(name)).unwrap_or("-".into()));
+        let links = fs::metadata(volume.join("a")).unwrap().nlink();
+        assert_eq!(links, if contents[0] == "new" { 2 } else { 1 });
+
         fs::remove_dir_all(base).unwrap();
         format!("{names}: {}", contents.join(" "))
     }

@@ -7,6 +7,7 @@ use super::{
     HOSTS, keeps_workloads, released, until_version_is_raised, upgrade, upgrade_all, upgrade_by_own_command,
     upgrades_one_node_and_rolls_back,
 };
+use crate::durability::{class, pod_with_claim, start, until_prints, volume_path};
 use crate::services::sh;
 use crate::world::World;
 
@@ -45,6 +46,35 @@ fn credentials_and_custom_resources_work_on_every_node_throughout() {
     until_version_is_raised(world);
     assert_widget_is_applied(world, 0, 100);
     assert_kubeconfigs_work(world, 0);
+}
+
+#[test]
+fn a_volume_moves_between_versions_and_becomes_private_after_the_upgrade() {
+    let world = &released(THIRD);
+    world.apply(0, &class("disk", "/srv/disk"));
+    for name in ["stays", "moves"] {
+        let mut pod = pod_with_claim(world, name, "disk");
+        pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host1"});
+        start(world, &pod);
+        sh(world, 0, &format!("skein exec {name} -- sh -c 'echo one >/v/orders'"));
+    }
+    let path = volume_path(world, "stays");
+    let read_as_nobody = format!("setpriv --reuid=65534 --regid=65534 --clear-groups cat {path}/orders");
+
+    upgrade(world, 0, false);
+    sh(world, 0, "skein delete pod moves && skein volume move moves host2 && skein volume move moves host1");
+    assert_eq!(sh(world, 0, &format!("cat {}/orders", volume_path(world, "moves"))), "one\n");
+    assert_eq!(sh(world, 0, &read_as_nobody), "one\n", "the layout stays while a rollback is possible");
+
+    for index in 1..HOSTS {
+        upgrade(world, index, false);
+    }
+    until_version_is_raised(world);
+    until_prints(world, &read_as_nobody, "Permission denied");
+
+    sh(world, 0, "skein exec stays -- sh -c 'echo two >>/v/orders'");
+    assert_eq!(sh(world, 0, &format!("cat {path}/orders")), "one\ntwo\n");
+    assert_eq!(world.get(0, "pod", "stays")["status"]["containerStatuses"][0]["restartCount"], 0);
 }
 
 fn define_widgets(world: &World) {

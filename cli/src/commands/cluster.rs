@@ -305,7 +305,7 @@ impl Cluster {
                 Ok(())
             }
             Cluster::Unlock { recovery_key } => {
-                let request = RecoveryKey { recovery_key: recovery::read_key(&recovery_key)? };
+                let request = RecoveryKey { recovery_key: recovery::read_recovery_key(&recovery_key)? };
                 client.post::<Value>("/skein/v1/unlock", &request).await?;
                 println!("The keyring is unlocked: nodes can join, and certificates can be renewed.");
                 Ok(())

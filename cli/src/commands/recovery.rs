@@ -2,7 +2,7 @@
 //!
 //! The agent does the work; this module transfers the files and prints the results.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::Path;
 
 use agent::copies::ImageHealth;
@@ -143,16 +143,28 @@ async fn download(client: &Client, aside: &Path) -> Result<u64, CommandError> {
     Ok(bytes)
 }
 
-/// Reads a recovery key from a file, or from standard input as `-`.
-pub fn read_key(path: &Path) -> Result<String, CommandError> {
-    let mut text = String::new();
-    if path == Path::new("-") {
-        std::io::stdin().read_to_string(&mut text)?;
+/// Reads a password or another secret from a file, or from standard input as `-`.
+pub fn read_secret(path: &Path) -> Result<String, CommandError> {
+    let text = if path == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())?
     } else {
-        text =
-            std::fs::read_to_string(path).map_err(|cause| CommandError::File { path: path.into(), cause })?;
-    }
-    let key = find_key(&text).ok_or_else(|| CommandError::Usage(format!("invalid recovery key: {} has no line skein-recovery1.<64 hex digits>, as 'skein init' or 'skein cluster recovery-key' printed it", path.display())))?;
+        std::fs::read_to_string(path).map_err(|cause| CommandError::File { path: path.into(), cause })?
+    };
+
+    Ok(text.trim().to_string())
+}
+
+/// Reads a recovery key from a file, or from standard input as `-`.
+pub fn read_recovery_key(path: &Path) -> Result<String, CommandError> {
+    let text = read_secret(path)?;
+
+    let Some(key) = find_key(&text) else {
+        return Err(CommandError::Usage(format!(
+            "invalid recovery key: {} has no line skein-recovery1.<64 hex digits>, as 'skein init' or \
+             'skein cluster recovery-key' printed it",
+            path.display()
+        )));
+    };
     Ok(key.into())
 }
 
@@ -172,7 +184,7 @@ pub async fn restore(
     let bytes = std::fs::read(file).map_err(|cause| CommandError::File { path: file.into(), cause })?;
     let query = name.map_or_else(String::new, |name| format!("?name={}", client::escape(&name)));
     let bytes = Bytes::from(bytes);
-    let key = recovery_key.map(read_key).transpose()?;
+    let key = recovery_key.map(read_recovery_key).transpose()?;
     let make = || {
         let mut request = client::build(Method::POST, &format!("/skein/v1/restore{query}"));
         if let Some(key) = &key {

@@ -6,7 +6,7 @@ use api::skein_v1::{BackupCredentials, BackupRepository};
 use clap::Args;
 
 use crate::commands::CommandError;
-use crate::commands::recovery::read_key;
+use crate::commands::recovery::read_secret;
 
 const KEY_NAMES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 const TOKEN: &str = "AWS_SESSION_TOKEN";
@@ -33,13 +33,13 @@ pub struct Repository {
 impl Repository {
     pub fn read(self) -> Result<Option<BackupRepository>, CommandError> {
         let Some(location) = self.location else { return Ok(None) };
-        let read = |path: Option<PathBuf>| path.as_deref().map(read_key).transpose();
+        let read = |path: Option<PathBuf>| path.as_deref().map(read_secret).transpose();
         let password = read(self.password_file)?.or_else(|| std::env::var("RESTIC_PASSWORD").ok());
         let missing =
             || CommandError::Usage("give the repository's password with --password-file FILE".into());
         let for_s3 = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
         let [access_key_id, secret_access_key] = match &self.s3_credentials {
-            Some(path) => keys(&read_key(path)?, path)?,
+            Some(path) => keys(&read_secret(path)?, path)?,
             None if for_s3(TOKEN).is_some() => return Err(expiring()),
             None => KEY_NAMES.map(|name| for_s3(name).unwrap_or_default()),
         };
@@ -79,6 +79,22 @@ fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_file_may_hold_any_text() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "correct horse\n").unwrap();
+        let flags = Repository {
+            location: Some("/srv/backup".into()),
+            password_file: Some(file.path().into()),
+            s3_credentials: None,
+            s3_region: None,
+            s3_ca: None,
+        };
+
+        let repository = flags.read().unwrap().unwrap();
+        assert_eq!(repository.credentials.password, "correct horse");
+    }
 
     #[test]
     fn a_credentials_file_holds_one_permanent_key() {

@@ -10,7 +10,7 @@ export SKEIN_BINARIES SKEIN_CLUSTER=$PWD/.cache/console/cluster
 testbed() { "$SKEIN_BINARIES/testbed" "$1" --directory "$SKEIN_CLUSTER" "${@:2}"; }
 
 testbed down >/dev/null
-trap 'testbed down >/dev/null; return_to_builder "$checkout/console"' EXIT
+trap 'testbed down >/dev/null; return_to_builder "$checkout/cli/console"' EXIT
 testbed up >/dev/null
-cd console
+cd cli/console
 testbed shell outside node_modules/.bin/playwright test "$@"

@@ -37,7 +37,7 @@ mapfile -t shell < <(files '*.sh' "${older_shell[@]}")
 shellcheck --external-sources --exclude SC2317 "${shell[@]}"
 
 step "console"
-(cd console && npm run --silent lint)
+(cd cli/console && npm run --silent lint)
 
 step "licences, bans, sources"
 cargo deny --locked check --hide-inclusion-graph licenses bans sources

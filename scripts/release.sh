@@ -24,7 +24,7 @@ export RUSTFLAGS="$RUSTFLAGS -C target-feature=+crt-static -C relocation-model=s
 export LIBSECCOMP_LINK_TYPE=static
 
 # The selected packages decide the dependencies' features. Selecting both, whichever binary is wanted, compiles each crate once.
-# testbed/tests/tidy/features.rs checks that skein gains no feature from that.
+# crates/tidy/tests/tidy/features.rs checks that skein gains no feature from that.
 scripts/build.sh --profile dist -p cli -p testbed "${@/#/--bin=}" --target "$target"
 
 for binary in "$@"; do

@@ -71,7 +71,7 @@ if [ -n "$cluster_directory" ]; then check_before_installing "$cluster_directory
 
 # An earlier build as root may have left files that the user cannot replace.
 if builds_as_caller && [ -d .cache ]; then chown "$SUDO_UID" .cache; fi
-return_to_builder "${CARGO_TARGET_DIR:-target}" console/node_modules \
+return_to_builder "${CARGO_TARGET_DIR:-target}" cli/console/node_modules \
     .cache/{env,env.new,tools,python,mypy,clients,cross,package,released,fuzz,apiserver,compose,programs,helm,k9s,s3,kubectl}
 
 "${as_builder[@]}" mkdir -p .cache 2>/dev/null || true

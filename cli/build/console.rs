@@ -27,7 +27,7 @@ pub fn build() -> io::Result<()> {
 fn bundle(work: &Path) -> io::Result<()> {
     let _ = fs::remove_dir_all(work.join("src"));
     for name in SOURCES {
-        let source = Path::new("../console").join(name);
+        let source = Path::new("console").join(name);
         println!("cargo::rerun-if-changed={}", source.display());
         copy(&source, &work.join(name))?;
     }

@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn logs_of_earlier_builds_are_taken_as_they_are() {
-        let log = include_bytes!("../../fuzz/corpus/segment/seed-3-01");
+        let log = include_bytes!("../../crates/fuzz/corpus/segment/seed-3-01");
         assert_eq!((log[8], check_log(log)), (3, Ok(true)));
     }
 

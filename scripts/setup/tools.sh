@@ -94,11 +94,11 @@ provide_mdbook() {
 
 # The console's linters and test runner. `cargo build` installs the libraries of the bundle by itself.
 console_tools() {
-    ! cmp -s console/package-lock.json console/node_modules/.installed || return 0
+    ! cmp -s cli/console/package-lock.json cli/console/node_modules/.installed || return 0
 
-    say "npm: installing the packages of console/package-lock.json"
-    (cd console && npm ci --prefer-offline --loglevel=error >/dev/null) || fail "npm could not install the console's packages"
-    cp console/package-lock.json console/node_modules/.installed
+    say "npm: installing the packages of cli/console/package-lock.json"
+    (cd cli/console && npm ci --prefer-offline --loglevel=error >/dev/null) || fail "npm could not install the console's packages"
+    cp cli/console/package-lock.json cli/console/node_modules/.installed
 }
 
 # A virtual environment with the pinned libraries of a requirements file.

@@ -1,4 +1,4 @@
-"""Generates cases from a valid example of each kind, in examples.yaml, and from api/schema.
+"""Generates cases from a valid example of each kind, in examples.yaml, and from crates/api/schema.
 
 A mutation sets or removes one field. Each is sent as a dry run: as a creation, and as a patch of the stored example in one of
 the three types. Lists that strategic patches merge also get random patches. Fields that have no effect in skein are left alone.
@@ -18,7 +18,7 @@ from values import Json, assign, get
 
 TOPIC = "generated"
 HERE = Path(__file__).parent
-SCHEMAS = HERE.parents[1] / "api/schema"
+SCHEMAS = HERE.parents[1] / "crates/api/schema"
 INVALID = "Not/valid/!"
 SCALARS: dict[str, list[Json]] = {
     "string": ["", "a", INVALID],

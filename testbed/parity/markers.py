@@ -1,4 +1,4 @@
-"""Compares the ownership markers in api/schema (`list=`, `keys=` and `map=`) with the reference's OpenAPI documents."""
+"""Compares the ownership markers in crates/api/schema (`list=`, `keys=` and `map=`) with the reference's OpenAPI documents."""
 
 import json
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from typing import Any
 
 from server import Request, Server
 
-SCHEMAS = Path(__file__).resolve().parents[2] / "api/schema"
+SCHEMAS = Path(__file__).resolve().parents[2] / "crates/api/schema"
 
 
 def differences(reference: Server) -> Iterator[str]:

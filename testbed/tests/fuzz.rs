@@ -1,7 +1,7 @@
 //! Fuzzes every decoder: it must not panic, must use bounded memory, and must round-trip what it accepts. The test runs a few thousand
 //! inputs per decoder; `make fuzz SECONDS=… TARGET=…` runs longer.
 //!
-//! Inputs are mutations of valid encodings (each crate's `fuzzing` module) and of the files in `fuzz/corpus/TARGET`: encodings of earlier
+//! Inputs are mutations of valid encodings (each crate's `fuzzing` module) and of the files in `crates/fuzz/corpus/TARGET`: encodings of earlier
 //! versions (`seed-*`), which must always be accepted, and earlier findings (`find-*`).
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a whole test crate")]
 
@@ -27,7 +27,7 @@ const POOL: usize = 400;
 const LONGEST: usize = 64 << 10;
 
 fn corpus(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("fuzz/corpus").join(name)
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/fuzz/corpus").join(name)
 }
 
 /// What is kept on disk, with the files' names.
@@ -186,10 +186,10 @@ fn every_decoder_has_its_test_and_takes_what_is_kept() {
 /// store's streams decode is held to this by the compiler: `agent::mesh::wire::Fuzzed`.)
 const READERS: &[(&str, &str, Result<&str, &str>)] = &[
     ("agent/src/members/timeout_factor.rs", "parse", Err("a number that an agent has stored")),
-    ("api/src/manifest.rs", "parse", Ok("manifest")),
-    ("api/src/protobuf.rs", "decode", Ok("protobuf")),
-    ("images/src/distribution/document.rs", "parse", Ok("image-manifest")),
-    ("images/src/layer/pax.rs", "parse", Ok("image-layer")),
+    ("crates/api/src/manifest.rs", "parse", Ok("manifest")),
+    ("crates/api/src/protobuf.rs", "decode", Ok("protobuf")),
+    ("crates/images/src/distribution/document.rs", "parse", Ok("image-manifest")),
+    ("crates/images/src/layer/pax.rs", "parse", Ok("image-layer")),
     ("raft-store/src/codec.rs", "decode_command", Ok("command")),
     ("raft-store/src/codec.rs", "decode_command_for", Ok("command")),
     ("raft-store/src/codec.rs", "decode", Ok("command")),
@@ -204,10 +204,10 @@ const READERS: &[(&str, &str, Result<&str, &str>)] = &[
     ("raft-store/src/snapshot/decoder.rs", "parse", Ok("snapshot")),
     ("raft-store/src/state/entry.rs", "decode_held", Ok("snapshot")),
     ("raft-store/src/wire.rs", "decode", Ok("raft-message")),
-    ("images/src/config.rs", "parse", Ok("image-config")),
-    ("images/src/manifest.rs", "parse", Ok("image-manifest")),
-    ("runtime/src/logs/line.rs", "parse", Err("lines of this machine's own logs; tested beside it")),
-    ("control/src/key.rs", "parse", Err("keys that admission has written")),
+    ("crates/images/src/config.rs", "parse", Ok("image-config")),
+    ("crates/images/src/manifest.rs", "parse", Ok("image-manifest")),
+    ("crates/runtime/src/logs/line.rs", "parse", Err("lines of this machine's own logs; tested beside it")),
+    ("crates/control/src/key.rs", "parse", Err("keys that admission has written")),
     ("agent/src/mesh/wire.rs", "decode", Ok("mesh-request")),
 ];
 
@@ -272,28 +272,32 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
         1,
         Err("any JSON, with a limit, from a server that an administrator has named"),
     ),
-    ("api/src/definitions/summary.rs", 2, Err("objects in the store")),
-    ("api/src/document.rs", 1, Err("any JSON, from administrators; checked against the schema afterwards")),
-    ("api/src/network/cluster.rs", 1, Err("what 'skein init' has written to the store")),
-    ("api/src/object.rs", 1, Err("objects that admission has written")),
-    ("api/src/validate/data.rs", 1, Err("any JSON, from administrators; only whether it is some")),
-    ("control/src/definitions.rs", 1, Err("objects in the store")),
-    ("control/src/fencing/leases.rs", 1, Err("an object from the store")),
-    ("control/src/scheduler/affinity.rs", 1, Err("rules of pods that admission has written")),
-    ("images/src/build/draft.rs", 1, Err("derived JSON of a configuration that the store has taken")),
-    ("images/src/config.rs", 1, Ok("image-config")),
-    ("images/src/distribution/document.rs", 1, Ok("image-manifest")),
-    ("images/src/files.rs", 1, Err("this machine's own records")),
-    ("images/src/manifest.rs", 1, Ok("image-manifest")),
-    ("images/src/registry.rs", 2, Ok("image-index")),
-    ("images/src/registry/keys.rs", 2, Err("derived JSON of Secrets, from administrators")),
-    ("images/src/registry/refusal.rs", 1, Err("any JSON, with a limit")),
-    ("images/src/registry/tokens.rs", 1, Err("derived JSON of two texts, with a limit")),
-    ("images/src/store/archive.rs", 2, Ok("image-archive")),
-    ("images/src/store/archive/docker.rs", 1, Ok("image-archive")),
+    ("crates/api/src/definitions/summary.rs", 2, Err("objects in the store")),
+    (
+        "crates/api/src/document.rs",
+        1,
+        Err("any JSON, from administrators; checked against the schema afterwards"),
+    ),
+    ("crates/api/src/network/cluster.rs", 1, Err("what 'skein init' has written to the store")),
+    ("crates/api/src/object.rs", 1, Err("objects that admission has written")),
+    ("crates/api/src/validate/data.rs", 1, Err("any JSON, from administrators; only whether it is some")),
+    ("crates/control/src/definitions.rs", 1, Err("objects in the store")),
+    ("crates/control/src/fencing/leases.rs", 1, Err("an object from the store")),
+    ("crates/control/src/scheduler/affinity.rs", 1, Err("rules of pods that admission has written")),
+    ("crates/images/src/build/draft.rs", 1, Err("derived JSON of a configuration that the store has taken")),
+    ("crates/images/src/config.rs", 1, Ok("image-config")),
+    ("crates/images/src/distribution/document.rs", 1, Ok("image-manifest")),
+    ("crates/images/src/files.rs", 1, Err("this machine's own records")),
+    ("crates/images/src/manifest.rs", 1, Ok("image-manifest")),
+    ("crates/images/src/registry.rs", 2, Ok("image-index")),
+    ("crates/images/src/registry/keys.rs", 2, Err("derived JSON of Secrets, from administrators")),
+    ("crates/images/src/registry/refusal.rs", 1, Err("any JSON, with a limit")),
+    ("crates/images/src/registry/tokens.rs", 1, Err("derived JSON of two texts, with a limit")),
+    ("crates/images/src/store/archive.rs", 2, Ok("image-archive")),
+    ("crates/images/src/store/archive/docker.rs", 1, Ok("image-archive")),
     ("raft-store/src/codec.rs", 2, Ok("command")),
-    ("runtime/src/shim/operation.rs", 1, Err("any JSON, from the OCI runtime of this machine")),
-    ("runtime/src/shim/protocol.rs", 1, Ok("shim-message")),
+    ("crates/runtime/src/shim/operation.rs", 1, Err("any JSON, from the OCI runtime of this machine")),
+    ("crates/runtime/src/shim/protocol.rs", 1, Ok("shim-message")),
 ];
 
 /// What a file does outside of its tests.
@@ -326,10 +330,11 @@ fn handed_on(text: &str) -> usize {
 /// The crates' files outside of tests and targets, by their paths from the root.
 fn sources() -> Vec<(String, String)> {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf();
-    let mut directories: Vec<PathBuf> = ["api", "raft-store", "images", "runtime", "control", "agent"]
-        .iter()
-        .map(|of| root.join(of).join("src"))
-        .collect();
+    let mut directories: Vec<PathBuf> =
+        ["agent", "raft-store", "crates/api", "crates/control", "crates/images", "crates/runtime"]
+            .iter()
+            .map(|of| root.join(of).join("src"))
+            .collect();
     let mut files = Vec::new();
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).unwrap() {
@@ -372,7 +377,8 @@ fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
     let mut found: Vec<(String, usize)> =
         sources().into_iter().map(|(file, text)| (file, handed_on(&text))).filter(|row| row.1 > 0).collect();
     found.sort();
-    let known: Vec<(String, usize)> = HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
+    let mut known: Vec<(String, usize)> = HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
+    known.sort();
     assert_eq!(found, known, "what is new wants a target, or a reason in HANDED_ON");
     let targets = HANDED_ON.iter().filter_map(|row| row.2.ok());
     targets.for_each(|target| assert!(NAMES.contains(&target), "no target {target}"));

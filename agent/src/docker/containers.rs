@@ -6,9 +6,9 @@ use api::Object;
 use api::containers::{self, CONTAINER, REMOVE};
 use api::errors::ApiError;
 use api::typed::Pod;
-use container::filters::Filters;
-use container::labels;
-use container::progress::{Status, is_current, status_of};
+use docker_compat::filters::Filters;
+use docker_compat::labels;
+use docker_compat::progress::{Status, is_current, status_of};
 use raft_store::View;
 
 use super::{Context, Pruned, Scope, volumes};

@@ -27,7 +27,7 @@ pub async fn connect(
     let view = objects.view(Freshness::Linearizable).await?;
     let (network, usual) = (name_of(&view, word)?, networks::of_namespace(&view, pod.namespace));
     let (endpoint, warnings) =
-        container::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
+        docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
     let changed = change(objects, pod, |object| {
         // The write is repeated if the network is removed before it commits.
         name_of(&objects.store.view(), &network).map_err(|error| error.to_string())?;
@@ -36,7 +36,7 @@ pub async fn connect(
         if let Some(address) = endpoint.address.filter(|_| is_attached(object)) {
             fixed::check_free(&view, object, address)?;
         }
-        container::network::connect(object, &usual, endpoint.clone())
+        docker_compat::network::connect(object, &usual, endpoint.clone())
     });
     let changed = changed.await?;
     let known = Report::of(&changed).and_then(|report| report.failure);
@@ -48,7 +48,7 @@ pub async fn connect(
         return Ok(warnings);
     };
     let undone =
-        change(objects, pod, |object| container::network::disconnect(object, &usual, &network)).await?;
+        change(objects, pod, |object| docker_compat::network::disconnect(object, &usual, &network)).await?;
     reported(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
     Err(ApiError::BadRequest(why))
 }
@@ -59,7 +59,7 @@ pub async fn disconnect(objects: &Objects, pod: Target<'_>, word: &str) -> Resul
     let network = name_of(&view, word).unwrap_or_else(|_| word.into());
     let usual = networks::of_namespace(&view, pod.namespace);
     let changed =
-        change(objects, pod, |object| container::network::disconnect(object, &usual, &network)).await?;
+        change(objects, pod, |object| docker_compat::network::disconnect(object, &usual, &network)).await?;
     reported(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
 }
 

@@ -5,8 +5,8 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::network::DEFAULT;
 use api::typed::{Network, Pod};
-use container::filters::{Filters, has_label, is_named};
-use container::{engine, labels};
+use docker_compat::filters::{Filters, has_label, is_named};
+use docker_compat::{engine, labels};
 use raft_store::View;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ fn copies(view: &View, kind: &Kind) -> Vec<Object> {
 /// The network with this name or ID.
 pub fn find(view: &View, word: &str) -> Result<Object, ApiError> {
     let networks = copies(view, Network::KIND);
-    let found = container::network::find(&networks, word).cloned();
+    let found = docker_compat::network::find(&networks, word).cloned();
     found.map_err(|_| ApiError::NotFound { resource: Network::KIND.resource(), name: word.into() })
 }
 
@@ -39,7 +39,7 @@ fn shown_name<'a>(scope: Scope<'_>, network: &'a Object) -> &'a str {
 }
 
 fn describe(scope: Scope<'_>, network: &Object, pods: &[Object]) -> Value {
-    let mut description = container::network::inspect(network, pods);
+    let mut description = docker_compat::network::inspect(network, pods);
     description["Name"] = json!(shown_name(scope, network));
     description
 }
@@ -65,9 +65,9 @@ pub fn inspect(scope: Scope<'_>, view: &View, word: &str) -> Result<Value, ApiEr
 
 /// Handles Docker's create request.
 pub async fn create(cx: Context<'_>, request: Value) -> Result<Written, ApiError> {
-    let (mut network, warnings) = container::network::create(request).map_err(ApiError::BadRequest)?;
+    let (mut network, warnings) = docker_compat::network::create(request).map_err(ApiError::BadRequest)?;
     if !warnings.is_empty() {
-        network.set_annotation(container::network::WARNINGS, &warnings.join("; "));
+        network.set_annotation(docker_compat::network::WARNINGS, &warnings.join("; "));
     }
 
     let objects = cx.writer(Network::KIND);

@@ -11,10 +11,10 @@ use api::containers::{self, ANONYMOUS, NAME, NAMED, VOLUME, names};
 use api::errors::ApiError;
 use api::nfs::DriverOptions;
 use api::typed::{PersistentVolume, PersistentVolumeClaim};
-use container::create::VolumeRequest;
-use container::filters::{Filters, has_label, is_named};
-use container::labels;
 use control::directory::{MOVE_PHASE, MOVING_TO};
+use docker_compat::create::VolumeRequest;
+use docker_compat::filters::{Filters, has_label, is_named};
+use docker_compat::labels;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -61,10 +61,10 @@ fn describe(cx: Context<'_>, view: &View, claim: &Object) -> Value {
     let bound =
         stored(view, PersistentVolume::KIND, "", PersistentVolumeClaim::of(claim).spec().volume_name());
     let Some(bound) = bound.filter(|bound| cx.may("get", PersistentVolume::KIND, bound.name())) else {
-        return container::inspect::volume(&claim.0, &Value::Null);
+        return docker_compat::inspect::volume(&claim.0, &Value::Null);
     };
 
-    let mut volume = container::inspect::volume(&claim.0, &bound.0);
+    let mut volume = docker_compat::inspect::volume(&claim.0, &bound.0);
     if let Some(node) = bound.annotation(MOVING_TO) {
         volume["Status"] = json!({"MovingTo": node, "Phase": bound.annotation(MOVE_PHASE)});
     }

@@ -12,8 +12,8 @@ use api::kinds::Kind;
 use api::managed::Topology;
 use api::typed::CustomResourceDefinition;
 use api::{Object, keys};
-use custom::columns::Columns;
-use custom::schema::Schema;
+use custom_resources::columns::Columns;
+use custom_resources::schema::Schema;
 use raft_store::{Entry, View};
 use tokio::sync::{OnceCell, Semaphore};
 

@@ -10,7 +10,7 @@ use api::containers::{self, CONTAINER, NAME, names};
 use api::errors::ApiError;
 use api::keys;
 use api::typed::Pod;
-use container::ports::{self, OpenPorts};
+use docker_compat::ports::{self, OpenPorts};
 use raft_store::{View, version};
 
 use super::guards::all;

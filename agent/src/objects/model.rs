@@ -147,7 +147,7 @@ impl Model {
                     model.check_scale(&new),
                 ]
                 .concat()),
-                None => Ok(custom::definition::check(old.as_ref(), &new)),
+                None => Ok(custom_resources::definition::check(old.as_ref(), &new)),
             };
             causes.extend(catalog::compute(check).await?);
         }

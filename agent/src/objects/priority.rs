@@ -1,6 +1,6 @@
 //! API rules for priority: resolves a new pod's class, and allows only one default class.
 //!
-//! The controllers resolve the classes of their own pods, and do not reject any (`control/src/priority.rs`).
+//! The controllers resolve the classes of their own pods, and do not reject any (`crates/control/src/priority.rs`).
 
 use std::sync::Arc;
 

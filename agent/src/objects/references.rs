@@ -118,7 +118,7 @@ fn held_by(kind: &Kind, object: &Object) -> BTreeSet<Reference> {
     let mut references: BTreeSet<_> = networks(kind, object).into_iter().map(Reference::Network).collect();
     let Some(template) = template(kind, object) else { return references };
 
-    for claim in container::inspect::claims(&object.0) {
+    for claim in docker_compat::inspect::claims(&object.0) {
         references.insert(Reference::Claim(claim_key(object.namespace(), claim)));
     }
 

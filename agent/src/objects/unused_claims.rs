@@ -23,7 +23,8 @@ impl ClaimUsers {
 
     pub fn of<'a>(&'a self, claim: &'a str) -> impl Iterator<Item = &'a Arc<Object>> {
         self.0.iter().filter(move |user| {
-            container::inspect::claims(&user.0).any(|name| name == claim) || is_claim_of_replica(user, claim)
+            docker_compat::inspect::claims(&user.0).any(|name| name == claim)
+                || is_claim_of_replica(user, claim)
         })
     }
 }

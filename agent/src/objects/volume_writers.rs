@@ -11,8 +11,8 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::pod_security::{all_containers, template};
 use api::typed::{Deployment, Job, Pod, PodPhase, PodTemplateSpec, ReplicaSet};
-use container::progress::{Status, is_current, status_of};
-use container::stack::STACK;
+use docker_compat::progress::{Status, is_current, status_of};
+use docker_compat::stack::STACK;
 use raft_store::View;
 
 use super::references::{self, Reference, USER_KINDS};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use api::Object;
 use api::errors::ApiError;
 use api::kinds::Kind;
-use container::filters::Filters;
+use docker_compat::filters::Filters;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
 use hyper::{Method, Request};
@@ -162,7 +162,7 @@ impl Call {
     /// A parameter in Unix seconds, with an optional fraction. Zero is none.
     fn time(&self, name: &str) -> Outcome<Option<jiff::Timestamp>> {
         let parse = |text| {
-            container::filters::time(text, crate::clock::wall())
+            docker_compat::filters::time(text, crate::clock::wall())
                 .ok_or_else(|| invalid(format!("invalid {name} {text:?}: use Unix seconds")))
         };
         Ok(self.text(name).map(parse).transpose()?.filter(|time| time.as_second() != 0))
@@ -175,7 +175,7 @@ impl Call {
 
     async fn container(&self, word: &str) -> Outcome<Object> {
         let pods = self.containers(&self.view().await?);
-        let found = container::lookup::find(pods.iter().map(|pod| &pod.0), word).map_err(invalid)?;
+        let found = docker_compat::lookup::find(pods.iter().map(|pod| &pod.0), word).map_err(invalid)?;
         found.map(|pod| Object(pod.clone())).ok_or_else(|| Failure(404, format!("No such container: {word}")))
     }
 }

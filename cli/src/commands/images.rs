@@ -18,8 +18,8 @@ use serde_json::Value;
 use super::{CommandError, resources};
 use crate::client::{Client, ClientError, escape};
 use crate::output;
-pub use container::image::short_name;
-use container::image::{familiar, familiar_name};
+pub use docker_compat::image::short_name;
+use docker_compat::image::{familiar, familiar_name};
 pub use inspect::{History, Inspect, described_by};
 pub use list::{Images, titled};
 pub use load::Load;
@@ -70,7 +70,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
     if let Some(image) =
         images.clone().find(|image| name.len() >= 12 && text(image, "/spec/digest").starts_with(&id))
     {
-        return Ok(container::image::pinned_name(image));
+        return Ok(docker_compat::image::pinned_name(image));
     }
     let reference = full(name)?;
     let wanted = reference.to_string();

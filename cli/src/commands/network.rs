@@ -8,7 +8,7 @@ use api::Object;
 use api::network::Network as Range;
 use api::skein_v1::{NetworkCheck, NodeDifferences};
 use clap::{Args, Subcommand};
-use container::labels;
+use docker_compat::labels;
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -206,7 +206,7 @@ impl Create {
 async fn request(client: &Client, method: Method, route: &str, word: &str) -> Result<Value, CommandError> {
     match call(client, method, &format!("{route}?name={}", escape(word)), None).await {
         Err(CommandError::Client(error)) if error.code() == Some(404) => {
-            Err(CommandError::NotFound(container::network::not_found(word)))
+            Err(CommandError::NotFound(docker_compat::network::not_found(word)))
         }
         response => response,
     }

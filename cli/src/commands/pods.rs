@@ -1,7 +1,7 @@
 //! Resolves a command's argument to a pod and one of its containers.
 
 pub use api::containers::id;
-use container::lookup::{find, is_named};
+use docker_compat::lookup::{find, is_named};
 use serde_json::Value;
 
 use super::{CommandError, lookup, resources};

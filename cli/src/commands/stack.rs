@@ -1,4 +1,4 @@
-//! `skein stack`: runs a Compose file across the cluster. `container::stack` decides what its objects are.
+//! `skein stack`: runs a Compose file across the cluster. `docker_compat::stack` decides what its objects are.
 
 mod deploy;
 mod project;
@@ -12,7 +12,7 @@ use api::typed::{
     ConfigMap, DaemonSet, Deployment, Job, Network, PersistentVolumeClaim, Pod, Secret, Service,
 };
 use clap::{Args, Subcommand};
-use container::stack::{SERVICE, STACK, check_name};
+use docker_compat::stack::{SERVICE, STACK, check_name};
 use hyper::Method;
 use serde_json::{Value, json};
 

@@ -158,7 +158,7 @@ impl Volume {
                     // The agent would take an empty name for none.
                     names::of_object(name).map_err(CommandError::Usage)?;
                 }
-                let labels = container::labels::parse(&label);
+                let labels = docker_compat::labels::parse(&label);
                 let body =
                     json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
 

@@ -105,7 +105,7 @@ pub fn container(
 /// OOM-kill single processes.
 fn is_from_docker(pod: &Object) -> bool {
     let labels = Pod::of(pod).metadata().labels();
-    containers::is(pod, containers::CONTAINER) || labels.get(container::stack::STACK).is_some()
+    containers::is(pod, containers::CONTAINER) || labels.get(docker_compat::stack::STACK).is_some()
 }
 
 /// What the runtime needs to open the files of a stopped container. Volumes that are generated from other objects are
@@ -245,7 +245,7 @@ mod tests {
 
         assert!(kills_all(json!({})));
         assert!(!kills_all(json!({"annotations": {containers::CONTAINER: "true"}})));
-        assert!(!kills_all(json!({"labels": {container::stack::STACK: "shop"}})));
+        assert!(!kills_all(json!({"labels": {docker_compat::stack::STACK: "shop"}})));
     }
 
     #[test]

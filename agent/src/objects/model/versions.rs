@@ -8,7 +8,7 @@ use std::time::Duration;
 use api::errors::ApiError;
 use api::typed::{CustomResourceDefinition, WebhookConversion};
 use api::{Object, definitions};
-use custom::conversion;
+use custom_resources::conversion;
 
 use super::{Custom, Model};
 use crate::clock;

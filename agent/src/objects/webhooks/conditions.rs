@@ -17,7 +17,7 @@ pub async fn check(kind: &Kind, configuration: &Object) -> Result<(), ApiError> 
             expressions.push((field, condition.expression().to_string()));
         }
     }
-    let causes = compute(move || Ok(custom::conditions::check(&expressions))).await?;
+    let causes = compute(move || Ok(custom_resources::conditions::check(&expressions))).await?;
     if causes.is_empty() {
         return Ok(());
     }
@@ -36,7 +36,7 @@ pub async fn hold(webhook: Webhook<'_>, request: &Value) -> Result<bool, String>
         return Ok(true);
     }
     let request = request.clone();
-    compute(move || Ok(custom::conditions::hold(&expressions, &request)))
+    compute(move || Ok(custom_resources::conditions::hold(&expressions, &request)))
         .await
         .map_err(|error| error.to_string())?
 }

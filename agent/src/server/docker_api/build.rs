@@ -8,7 +8,7 @@ use std::path::Path;
 use ::images::build::{LineError, Recipe};
 use api::Object;
 use api::skein_v1::{BuildOptions, BuildRequest, CommitRequest};
-use container::image;
+use docker_compat::image;
 use hyper::Request;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
@@ -133,7 +133,7 @@ pub(super) async fn prune(call: &Call) -> Outcome {
 }
 
 pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
-    if container::create::is_set(&config) {
+    if docker_compat::create::is_set(&config) {
         return Err(invalid("a configuration in the body is not supported: use the parameter changes"));
     }
     let pod = call.container(call.text("container").unwrap_or("")).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::Object;
 use api::containers::{self, names};
-use container::{engine, state};
+use docker_compat::{engine, state};
 use http_body_util::BodyExt;
 use raft_store::View;
 use runtime::Runtime;

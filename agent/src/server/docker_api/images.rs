@@ -6,7 +6,7 @@ use api::errors::ApiError;
 use api::skein_v1::RemovedImage;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use container::image;
+use docker_compat::image;
 use http_body_util::BodyExt;
 use hyper::Request;
 use hyper::body::{Frame, Incoming};

@@ -5,9 +5,9 @@ use api::containers::lifecycle::{is_paused, is_prepared};
 use api::containers::{self, ATTACHED, REMOVE, names};
 use api::errors::ApiError;
 use api::typed::Pod;
-use container::events::Filter;
-use container::filters;
-use container::progress::{Status, cannot_run, is_current, status_of};
+use docker_compat::events::Filter;
+use docker_compat::filters;
+use docker_compat::progress::{Status, cannot_run, is_current, status_of};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
@@ -57,7 +57,7 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         let view = call.view().await?;
         // A pod cannot name its image by ID.
         if find(&view, name).is_none() {
-            request["Image"] = json!(container::image::pinned_name(&images::one(&view, name)?.0));
+            request["Image"] = json!(docker_compat::image::pinned_name(&images::one(&view, name)?.0));
         }
     }
     let (name, platform, node) = (call.text("name"), call.text("platform"), Some(call.node()));

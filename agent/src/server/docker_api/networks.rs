@@ -3,7 +3,7 @@
 use api::Object;
 use api::errors::ApiError;
 use api::typed::{Network, Pod};
-use container::{filters, network};
+use docker_compat::{filters, network};
 use hyper::Request;
 use hyper::body::Incoming;
 use raft_store::View;

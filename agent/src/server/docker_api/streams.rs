@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::{Object, containers};
 use bytes::Bytes;
-use container::progress::{Status, is_current, status_of};
+use docker_compat::progress::{Status, is_current, status_of};
 use futures_util::future::maybe_done;
 use http_body_util::BodyExt;
 use hyper::Request;

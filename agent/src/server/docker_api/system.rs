@@ -1,6 +1,6 @@
 //! Docker's routes about the daemon as a whole: its version, totals and events.
 
-use container::filters::Filters;
+use docker_compat::filters::Filters;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
     let (view, cluster, (cpus, memory)) = (call.view().await?, &call.server.cluster, capacity());
     let pods = call.containers(&view);
     let state = |pod: &api::Object| {
-        container::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0
+        docker_compat::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0
     };
     let count = |words: &[&str]| pods.iter().filter(|pod| words.contains(&state(pod))).count();
     let cgroup_version = runtime::CgroupVersion::of_host().map(|version| version.number().to_string());
@@ -67,7 +67,7 @@ pub(super) async fn info(call: &Call) -> Outcome {
 pub(super) fn events(call: &Call) -> Outcome {
     let wanted = call.filters(&["container", "event", "image", "label", "scope", "type"])?;
     let texts: Vec<String> = wanted.texts().chain([format!("node={}", call.node())]).collect();
-    let filter = container::events::Filter::parse(texts.iter().map(String::as_str)).map_err(invalid)?;
+    let filter = docker_compat::events::Filter::parse(texts.iter().map(String::as_str)).map_err(invalid)?;
     let selection = Selection {
         namespace: Some(NAMESPACE.into()),
         filter,

@@ -3,7 +3,7 @@
 
 use api::errors::ApiError;
 use api::typed::Pod;
-use container::filters::{Filters, OF_PRUNE};
+use docker_compat::filters::{Filters, OF_PRUNE};
 use serde_json::{Value, json};
 
 use crate::docker::{Context, containers, endpoints, images, networks, volumes};

@@ -13,8 +13,8 @@ use api::errors::ApiError;
 use api::patch::PatchFormat;
 use api::typed::{Namespace, Network, Node, PersistentVolumeClaim, Pod};
 use api::{Object, network};
-use container::create::{self, Translation};
-use container::{inspect, lookup};
+use docker_compat::create::{self, Translation};
+use docker_compat::{inspect, lookup};
 use raft_store::{View, version};
 use serde_json::{Value, json};
 
@@ -218,7 +218,7 @@ impl ContainerApi<'_> {
         }
         let networks: Vec<Object> =
             all(view, Network::KIND, None).iter().map(|one| (**one).clone()).collect();
-        container::network::find(&networks, word).map(|found| found.name().into())
+        docker_compat::network::find(&networks, word).map(|found| found.name().into())
     }
 
     async fn store(&self, view: &View, new: &Translation) -> Result<Written, ApiError> {

@@ -1,4 +1,4 @@
-//! The console's static files, which `build.rs` bundles from `console/`.
+//! The console's static files, which `build.rs` bundles from `cli/console/`.
 
 use bytes::Bytes;
 

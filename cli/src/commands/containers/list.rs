@@ -6,9 +6,9 @@ use std::collections::btree_map::Entry;
 use api::Object;
 use api::containers::sandbox;
 use clap::Args;
-use container::inspect::{command, image_key};
-use container::labels::of as labels;
-use container::state::{age, state};
+use docker_compat::inspect::{command, image_key};
+use docker_compat::labels::of as labels;
+use docker_compat::state::{age, state};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ use crate::client::Client;
 use crate::commands::run::select_node;
 use crate::commands::{CommandError, images, pods, resources};
 use crate::output;
-use container::filters::{Filters, has_label, is_named};
+use docker_compat::filters::{Filters, has_label, is_named};
 
 const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
 

@@ -3,7 +3,7 @@
 //! Pods that belong to a workload are never removed.
 
 use clap::{Args, Subcommand};
-use container::filters::{Filters, OF_PRUNE};
+use docker_compat::filters::{Filters, OF_PRUNE};
 use hyper::Method;
 
 use crate::client::{Client, escape};

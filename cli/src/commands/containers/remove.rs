@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdin, stdout};
 use api::Object;
 use api::containers::lifecycle;
 use clap::Args;
-use container::lookup;
+use docker_compat::lookup;
 use serde_json::Value;
 
 use super::{AT_ONCE, Named, TIMEOUT, delete, each, end, is_up, names, outcome};

@@ -12,7 +12,7 @@ use crate::client::{Client, escape};
 use crate::commands::CommandError;
 use crate::commands::template::Template;
 use crate::output;
-use container::image::inspect as described;
+use docker_compat::image::inspect as described;
 
 const HISTORY: &str = r"table {{.ID}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Size}}\t{{.Comment}}";
 /// The length to which a step's command is truncated without `--no-trunc`.
@@ -88,7 +88,7 @@ impl History {
 
 /// The image's build steps, newest first, each with the size of its layer.
 fn steps(response: &ImageDetails, now: jiff::Timestamp, no_trunc: bool) -> Vec<Value> {
-    let mut rows: Vec<Value> = container::image::steps(response)
+    let mut rows: Vec<Value> = docker_compat::image::steps(response)
         .into_iter()
         .map(|(step, size)| {
             let command = step["created_by"].as_str().unwrap_or("").replace(['\t', '\n'], " ");

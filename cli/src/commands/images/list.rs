@@ -4,7 +4,7 @@ use api::duration::age;
 use api::reference::Reference;
 use api::tables::bytes;
 use clap::Args;
-use container::image::{is_dangling, is_like};
+use docker_compat::image::{is_dangling, is_like};
 use serde_json::{Value, json};
 
 use super::{aligned, familiar, text, transfer};

@@ -11,7 +11,7 @@ use api::skein_v1::{
 };
 use api::tables::bytes;
 use clap::Args;
-pub use container::image::registry_digest as digest;
+pub use docker_compat::image::registry_digest as digest;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde::Deserialize;

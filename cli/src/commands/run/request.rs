@@ -1,6 +1,6 @@
 //! Translates the flags of `skein run` into Docker's create request, without I/O.
 
-use container::{labels, mounts};
+use docker_compat::{labels, mounts};
 use serde_json::{Value, json};
 
 use super::flags::Flags;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::Object;
 use api::containers::{ATTACHED, REMOVE, is, lifecycle};
-use container::progress::{Status, cannot_run, is_current, status_of};
+use docker_compat::progress::{Status, cannot_run, is_current, status_of};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};

@@ -1,7 +1,7 @@
 //! Tests of the pods that the command lines of `skein run` become.
 
 use api::{Object, containers};
-use container::{create, inspect};
+use docker_compat::{create, inspect};
 
 use super::*;
 
@@ -124,7 +124,7 @@ fn no_unsupported_flag_is_dropped_silently() {
 fn an_images_ports_are_added_to_the_explicit_ones() {
     let mut new = translated("-P -p 8080:80 nginx").unwrap();
     new.open_ports.allocate(&mut new.pod, Default::default(), 0).unwrap();
-    assert_eq!(container::ports::of_host(&new.pod).collect::<Vec<_>>(), [8080, 61_000]);
+    assert_eq!(docker_compat::ports::of_host(&new.pod).collect::<Vec<_>>(), [8080, 61_000]);
 }
 
 #[test]

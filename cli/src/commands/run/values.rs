@@ -1,7 +1,7 @@
 //! Parses the values of Docker's flags into their form in a create request. Errors show the valid syntax.
 
-use container::ports::range;
-use container::size::bytes;
+use docker_compat::ports::range;
+use docker_compat::size::bytes;
 use serde_json::{Value, json};
 
 /// `[[ADDRESS:]HOST:]CONTAINER[/PROTOCOL]`, each port alone or as a range. Returns each container port with its binding.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::Object;
 use api::typed::{ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service};
 use clap::Args;
-use container::stack::{self, Context, STACK, Stack, find};
+use docker_compat::stack::{self, Context, STACK, Stack, find};
 use hyper::Method;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use api::skein_v1::ImageDetails;
 use clap::{Args, Parser};
-use container::stack::{Build, Service, Source};
+use docker_compat::stack::{Build, Service, Source};
 use serde_json::Value;
 
 use crate::client::{Client, ClientError, escape};
@@ -103,7 +103,7 @@ pub async fn inspect_images(
             Ok(ImageDetails { image, mut config, .. }) => {
                 all.insert(
                     name.clone(),
-                    (container::image::registry_digest(&image).into(), config["config"].take()),
+                    (docker_compat::image::registry_digest(&image).into(), config["config"].take()),
                 );
             }
             Err(ClientError::Api { code: 404, .. }) => {}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::Object;
 use api::containers::sandbox;
 use api::typed::Pod;
-use container::stack::{Condition, SERVICE, Service};
+use docker_compat::stack::{Condition, SERVICE, Service};
 
 use super::{Deployed, counts, kind_of};
 use crate::commands::rollout::progress::{self, Progress};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::errors::ApiError;
 use api::keys;
 use api::typed::Pod;
-use container::events::{Event, Filter, between};
+use docker_compat::events::{Event, Filter, between};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use tokio::sync::watch;

@@ -1,0 +1,41 @@
+//! Checks that code reads fields and kinds through `api::typed`, not by strings.
+
+use super::{File, nothing, rust_files};
+
+/// The prefixes of the paths that are checked.
+const TYPED: &[&str] = &["crates/control/src/", "agent/src/node"];
+
+#[test]
+fn no_field_or_kind_is_looked_up_by_a_string() {
+    assert!(
+        is_lookup(r#"spec["replicas"]"#) && is_lookup("pod.text(path)") && !is_lookup(r#"for name in ["a"]"#)
+    );
+    assert!(is_lookup("Kind::by_name(name)") && !is_lookup("roster.by_name(name)"));
+    let (files, mut found) = (rust_files(), Vec::new());
+    for prefix in TYPED {
+        let own: Vec<&File> = files.iter().filter(|file| file.path.starts_with(prefix)).collect();
+        assert!(!own.is_empty(), "no files match {prefix}");
+        for file in own.iter().filter(|file| !file.path.contains("/tests/") && file.name() != "tests.rs") {
+            let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            found.extend(File { path: file.path.clone(), text: code.into() }.lines_where(is_lookup));
+        }
+    }
+    nothing("use the views and constants of api::typed:", found);
+}
+
+fn is_lookup(line: &str) -> bool {
+    let calls = [
+        ".pointer(",
+        ".pointer_mut(",
+        ".text(",
+        ".int(",
+        ".list(",
+        ".set(&[",
+        ".0[",
+        ".0.get(\"",
+        "Kind::by_name(",
+        ".kind.kind =",
+    ];
+    let indexes = |(at, _)| line[..at].ends_with(|c: char| c.is_alphanumeric() || "_])?".contains(c));
+    calls.iter().any(|call| line.contains(call)) || line.match_indices("[\"").any(indexes)
+}

@@ -1,0 +1,360 @@
+//! Checks the repository's conventions in every file, and lists all violations with file and line.
+
+mod circles;
+mod features;
+mod fields;
+mod layers;
+mod lookups;
+mod manual;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Each crate's directory, and the crates of this workspace that it may depend on.
+const CRATES: &[(&str, &[&str])] = &[
+    ("crates/api", &[]),
+    ("crates/docker-compat", &["api"]),
+    ("crates/custom-resources", &["api"]),
+    ("raft-store", &[]),
+    ("netfabric", &["api"]),
+    ("crates/ingress", &["api"]),
+    ("crates/images", &["api"]),
+    ("crates/runtime", &["images"]),
+    ("crates/control", &["api", "raft-store"]),
+    (
+        "agent",
+        &[
+            "api",
+            "docker-compat",
+            "custom-resources",
+            "raft-store",
+            "netfabric",
+            "ingress",
+            "images",
+            "runtime",
+            "control",
+        ],
+    ),
+    ("crates/scenario", &["api"]),
+    ("cli", &["api", "agent", "docker-compat", "images", "runtime", "scenario"]),
+    ("crates/fuzz", &["api", "raft-store", "ingress", "images", "runtime", "agent", "scenario"]),
+    ("crates/tidy", &["api"]),
+    (
+        "testbed",
+        &[
+            "api",
+            "custom-resources",
+            "raft-store",
+            "netfabric",
+            "ingress",
+            "images",
+            "runtime",
+            "control",
+            "agent",
+            "scenario",
+            "cli",
+            "fuzz",
+        ],
+    ),
+];
+
+/// The longest that a file may be, without its blank lines, comments and inline tests.
+const MAX_CODE_LINES: usize = 600;
+
+/// How many files of a crate may use each other in a circle: to understand one means to read them all.
+const CIRCLE: usize = 8;
+
+/// Places of one machine, which mean nothing on another. Written in two halves, so that this file passes.
+const MACHINE_PATHS: &[&str] = &[concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/tmp/bash", "_jobs")];
+
+/// Hosts that packages come from: clients know them by themselves, and a copy that names them cannot use a mirror.
+const REGISTRY_HOSTS: &[&str] = &[
+    concat!("index.", "crates.io"),
+    concat!("static.", "crates.io"),
+    concat!("registry.", "npmjs.org"),
+    concat!("pypi.", "org"),
+    concat!("files.", "pythonhosted.org"),
+    concat!("deb.", "debian.org"),
+];
+
+/// A text file of the workspace; its path is relative to the root.
+struct File {
+    path: String,
+    text: String,
+}
+
+impl File {
+    fn name(&self) -> &str {
+        self.path.rsplit('/').next().unwrap_or(&self.path)
+    }
+
+    fn is_rust(&self) -> bool {
+        self.path.ends_with(".rs")
+    }
+
+    /// `path:line` for every line that `broken` finds fault with.
+    fn lines_where(&self, broken: impl Fn(&str) -> bool) -> Vec<String> {
+        let numbered = self.text.lines().enumerate().filter(|(_, line)| broken(line));
+        numbered.map(|(index, line)| format!("{}:{}: {}", self.path, index + 1, line.trim())).collect()
+    }
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the crate is in crates/")
+}
+
+/// Every text file below the root but what is built, cached or git's own.
+fn files() -> Vec<File> {
+    let mut found = Vec::new();
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        let entries = fs::read_dir(root().join(&directory)).expect("the workspace can be read");
+        for entry in entries.map(|entry| entry.expect("the workspace can be read")) {
+            let path = directory.join(entry.file_name());
+            let kind = entry.file_type().expect("the workspace can be read");
+            if kind.is_dir() && !is_made(&path) {
+                directories.push(path);
+            } else if kind.is_file()
+                && !is_made(&path)
+                && let Ok(text) = fs::read_to_string(root().join(&path))
+            {
+                found.push(File { path: path.to_string_lossy().into_owned(), text });
+            }
+        }
+    }
+    found.sort_by(|a, b| a.path.cmp(&b.path));
+    assert!(found.len() > 50, "this is not the workspace: {}", root().display());
+    found
+}
+
+/// In a worktree `.git` is a file.
+fn is_made(path: &Path) -> bool {
+    [".git", "target", ".cache", ".vagrant", "node_modules", "cli/console/dist"]
+        .iter()
+        .any(|made| path.ends_with(made))
+}
+
+fn rust_files() -> Vec<File> {
+    files().into_iter().filter(File::is_rust).collect()
+}
+
+fn pages() -> Vec<File> {
+    files().into_iter().filter(|file| file.path.ends_with(".md")).collect()
+}
+
+#[track_caller]
+fn nothing(rule: &str, broken: Vec<String>) {
+    assert!(broken.is_empty(), "{rule}\n  {}", broken.join("\n  "));
+}
+
+/// Our crates, each with those of ours that its manifest names, for building and for tests.
+fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
+    let mut command = Command::new(cargo);
+    command.args(["metadata", "--no-deps", "--offline", "--format-version", "1"]).current_dir(root());
+    let output = command.output().expect("cargo can be run");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    let packages = metadata["packages"].as_array().expect("a list of packages");
+    let name = |value: &serde_json::Value| value["name"].as_str().unwrap_or_default().to_owned();
+    let ours = |package: &serde_json::Value| {
+        let all = package["dependencies"].as_array().into_iter().flatten();
+        all.filter(|dependency| dependency["path"].is_string()).map(name).collect()
+    };
+    packages.iter().map(|package| (name(package), ours(package))).collect()
+}
+
+#[test]
+fn crates_use_only_crates_that_the_layout_lets_them_use() {
+    let allowed: BTreeMap<&str, &[&str]> = CRATES
+        .iter()
+        .map(|(directory, allowed)| (directory.trim_start_matches("crates/"), *allowed))
+        .collect();
+    let mut broken = Vec::new();
+    for (user, used) in dependencies() {
+        let Some(allowed) = allowed.get(user.as_str()) else {
+            broken.push(format!("{user} has no place in the layout"));
+            continue;
+        };
+        let wrong = used.iter().filter(|used| !allowed.contains(&used.as_str()));
+        broken.extend(wrong.map(|used| format!("{user} uses {used}")));
+    }
+    nothing("arrows between crates that the layout does not have:", broken);
+}
+
+#[test]
+fn the_agents_modules_import_only_downward() {
+    let files = rust_files();
+    let own = files.iter().filter_map(|file| Some((file.path.strip_prefix("agent/src/")?, &file.text)));
+    let broken = own.flat_map(|(path, text)| layers::violations(path, text));
+    nothing("imports in agent/src that break the layers of ARCHITECTURE.md:", broken.collect());
+}
+
+#[test]
+fn few_files_use_each_other_in_a_circle() {
+    let files = rust_files();
+    let mut broken = Vec::new();
+    for (name, _) in CRATES {
+        let source = format!("{name}/src/");
+        let own =
+            files.iter().filter_map(|file| Some((file.path.strip_prefix(&source)?, file.text.as_str())));
+        let uses = circles::uses(own.filter(|(path, _)| !path.contains("test")));
+        let long = circles::circles(&uses).into_iter().filter(|circle| circle.len() > CIRCLE);
+        broken.extend(long.map(|circle| {
+            let files: Vec<String> = circle.iter().map(|module| module.join("::")).collect();
+            format!("{name}, {} files: {}", files.len(), files.join(", "))
+        }));
+    }
+    nothing("too many files that use each other in a circle:", broken);
+}
+
+#[test]
+fn fields_that_users_may_write_are_read_or_marked() {
+    let files = rust_files();
+    let crates = [
+        "agent/src/",
+        "crates/api/src/",
+        "crates/control/src/",
+        "crates/custom-resources/src/",
+        "crates/ingress/src/",
+        "netfabric/src/",
+        "crates/runtime/src/",
+    ];
+    let own = files.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name)));
+    let code = own.filter(|file| !file.path.contains("test"));
+    let code = code.filter_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next());
+    let code = code.collect::<Vec<_>>().join("\n");
+    nothing(
+        "fields that nobody reads; act upon them or mark them `idle` in crates/api/schema:",
+        fields::unread(&code),
+    );
+}
+
+#[test]
+fn every_crate_inherits_the_lints_of_the_workspace() {
+    let members: Vec<File> = files().into_iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
+    let broken = members.iter().filter(|file| !file.text.contains("[lints]\nworkspace = true"));
+    nothing("manifests without `[lints] workspace = true`:", broken.map(|file| file.path.clone()).collect());
+}
+
+#[test]
+fn every_module_opens_with_what_it_is() {
+    let files = rust_files();
+    let broken = files.iter().filter(|file| !file.text.starts_with("//! "));
+    nothing("modules that do not open with `//!`:", broken.map(|file| file.path.clone()).collect());
+}
+
+#[test]
+fn modules_are_files_beside_their_directory() {
+    let files = rust_files();
+    let broken = files.iter().filter(|file| file.name() == "mod.rs");
+    nothing("write foo.rs beside foo/, not foo/mod.rs:", broken.map(|file| file.path.clone()).collect());
+}
+
+#[test]
+fn no_file_is_too_long() {
+    let mut broken = Vec::new();
+    for file in rust_files() {
+        let lines = count_code_lines(&file.text);
+        if lines > MAX_CODE_LINES {
+            broken.push(format!("{} has {lines} lines of code, {MAX_CODE_LINES} are allowed", file.path));
+        }
+    }
+
+    nothing("files that must be split:", broken);
+}
+
+/// Paragraphs, comments and tests help the reader, so they do not count.
+fn count_code_lines(text: &str) -> usize {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text);
+    let lines = code.lines().map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
+#[test]
+fn unsafe_code_is_in_files_named_sys_only() {
+    let files = rust_files();
+    let others = files.iter().filter(|file| file.name() != "sys.rs");
+    nothing("unsafe code outside of sys.rs:", others.flat_map(|file| file.lines_where(has_unsafe)).collect());
+}
+
+/// Whether a line of code begins something unsafe. The word in comments and messages is free.
+fn has_unsafe(line: &str) -> bool {
+    let code = line.split("//").next().unwrap_or_default();
+    let after = code
+        .match_indices("unsafe")
+        .map(|(at, word)| (code[..at].chars().last(), code[at + word.len()..].trim_start()));
+    let begins = ["{", "fn ", "impl ", "extern ", "trait "];
+    after.into_iter().any(|(before, after)| {
+        before.is_none_or(|c| !is_word(c))
+            && (after.is_empty() || begins.iter().any(|word| after.starts_with(word)))
+    })
+}
+
+fn is_word(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+#[test]
+fn no_file_names_a_place_of_one_machine() {
+    let files = files();
+    nothing(
+        "paths of a work machine:",
+        files.iter().flat_map(|file| file.lines_where(names_machine_path)).collect(),
+    );
+}
+
+/// A machine's path counts where it begins; as the tail of another one (`pods/x/…`) it is something else.
+fn names_machine_path(line: &str) -> bool {
+    let begins = |at: usize| line[..at].chars().last().is_none_or(|c| !is_word(c) && !"/.-~}])>".contains(c));
+    MACHINE_PATHS.iter().any(|path| line.match_indices(path).any(|(at, _)| begins(at)))
+}
+
+#[test]
+fn no_file_names_a_host_that_packages_come_from() {
+    let files = files();
+    let named = |line: &str| REGISTRY_HOSTS.iter().any(|host| line.contains(host));
+    nothing("hosts of package registries:", files.iter().flat_map(|file| file.lines_where(named)).collect());
+}
+
+#[test]
+fn the_lock_file_takes_everything_from_crates_io() {
+    let lock = fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock is there");
+    let sources = lock.lines().filter_map(|line| line.strip_prefix("source = "));
+    let others =
+        sources.filter(|source| *source != "\"registry+https://github.com/rust-lang/crates.io-index\"");
+    nothing("sources in Cargo.lock that are not crates.io:", others.map(String::from).collect());
+}
+
+#[test]
+fn decisions_have_a_title_and_a_date() {
+    let pages = pages();
+    let decisions =
+        pages.iter().filter(|page| page.path.starts_with("docs/decisions/") && page.name() != "README.md");
+    let broken =
+        decisions.filter(|page| !page.text.starts_with("# ") || !page.text.lines().any(is_date_line));
+    nothing(
+        "decisions without `# title` first or without a line `Date: YYYY-MM-DD`:",
+        broken.map(|page| page.path.clone()).collect(),
+    );
+}
+
+fn is_date_line(line: &str) -> bool {
+    let Some(date) = line.strip_prefix("Date: ") else { return false };
+    let digits =
+        date.char_indices().all(|(at, c)| if at == 4 || at == 7 { c == '-' } else { c.is_ascii_digit() });
+    date.len() == 10 && digits
+}
+
+#[test]
+fn the_architecture_page_names_modules_that_exist() {
+    let page = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md is there");
+    let quoted = page.split("\n```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
+    let ours = quoted.filter(|word| {
+        CRATES.iter().any(|(name, _)| word.strip_prefix(name).is_some_and(|rest| rest.starts_with('/')))
+    });
+    let missing = ours.filter(|path| !root().join(path).exists());
+    nothing("ARCHITECTURE.md names files that do not exist:", missing.map(String::from).collect());
+}
